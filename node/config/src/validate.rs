@@ -265,6 +265,12 @@ impl Settings {
                     pool.name
                 ));
             }
+            if !pool.schedules.is_empty() {
+                problems.push(format!(
+                    "pool[{index}].schedules is set, but schedules belong to the whole cluster; hint: deploy the pool as \
+                     a project, or add it with `snakepit pool add`"
+                ));
+            }
             let with_index = |problem| format!("pool[{index}].{problem}");
             problems.extend(pool.validate().into_iter().map(with_index));
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use snakepit_client::{Attention, Client, ClientError, JobTotals, Schedules};
+use snakepit_client::{Attention, Client, ClientError, DeclaredSchedule, JobTotals, Schedules};
 use tokio::sync::Mutex;
 
 /// An overview is reused for this multiple of the time that it took. So it is fresh if few jobs need attention, and
@@ -17,6 +17,7 @@ pub(crate) struct Overview {
     /// In the order of [`Attention::ALL`].
     pub totals: Result<Vec<(Attention, JobTotals)>, ClientError>,
     pub schedules: Result<Schedules, ClientError>,
+    pub declared: Result<Vec<DeclaredSchedule>, ClientError>,
     expires: Instant,
 }
 
@@ -32,13 +33,15 @@ impl OverviewCache {
             return overview.clone();
         }
         let totals = join_all(Attention::ALL.map(|attention| client.job_totals(attention)));
-        let (totals, schedules) = tokio::join!(totals, client.schedules());
+        let (totals, schedules, declared) =
+            tokio::join!(totals, client.schedules(), client.declared_schedules());
         let totals = Attention::ALL.into_iter().zip(totals);
         let overview = Overview {
             totals: totals
                 .map(|(attention, totals)| Ok((attention, totals?)))
                 .collect(),
             schedules,
+            declared,
             expires: Instant::now() + REUSE_MAX.min(started.elapsed() * REUSE_FACTOR),
         };
         cached.insert(Arc::new(overview)).clone()

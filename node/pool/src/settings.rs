@@ -5,6 +5,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use snakepit_schedule::Schedules;
 
 use crate::labels::{label_problems, placement_problems};
 use crate::settings_struct::out_of_range;
@@ -256,6 +257,9 @@ pool_settings! {
         /// With `protect_jobs`, also refuse a deploy if its replay of a healthy job attempts an effect, crashes or hangs, or
         /// if the check can't run. See docs/guides/deploy.md#open-jobs.
         protect_jobs_strict: bool = false;
+        /// Tools that run as jobs at fixed times, each as `NAME = { tool = "…", cron = "…" }`. Not allowed in a node's
+        /// settings file. See docs/guides/schedules.md. Range: 100 schedules.
+        schedules: Schedules = Schedules::new();
         /// Maximum number of retries for an idempotent call that was lost, for example in a worker crash.
         retries_max: u32 = 2, 0..=100;
         /// Delay before the first retry. Retries use exponential backoff: the delay doubles each time, minus up to 25% of
@@ -380,6 +384,13 @@ impl PoolSettings {
         }
         problems.extend(label_problems("labels", &self.labels));
         problems.extend(placement_problems(&self.placement));
+        problems.extend(snakepit_schedule::problems(&self.schedules));
+        if !self.schedules.is_empty() && self.affinity != Affinity::Hint {
+            problems.push(
+                "schedules: a pool with strict affinity cannot run jobs; set affinity to hint"
+                    .into(),
+            );
+        }
         for (name, value) in &self.env {
             if RESERVED.contains(&name.as_str()) {
                 problems.push(format!("env: {name} is set by the node; remove it"));

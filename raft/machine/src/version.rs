@@ -66,6 +66,9 @@ pub(crate) const APPROVALS_SINCE: u32 = 14;
 /// The first version whose nodes all know digests that ignore how JSON is spelled. No decision depends on this.
 pub const VALUE_DIGESTS_SINCE: u32 = 10;
 
+/// The first version whose nodes all know the pool setting `schedules`. No decision depends on this.
+pub const SCHEDULES_SINCE: u32 = 15;
+
 /// The first version with releases.
 pub const RELEASES_SINCE: u32 = 11;
 

@@ -16,7 +16,8 @@ use std::path::PathBuf;
 
 use snakepit_machine::{
     Body, Cause, EXTENSIONS_SINCE, EndRollout, Event, JOBS_SINCE, PauseJobs, Payload,
-    RELEASES_SINCE, RemovePool, RestoreCluster, RolloutOutcome, Row, RowKey, RowsExt as _, stored,
+    RELEASES_SINCE, RemovePool, RestoreCluster, RolloutOutcome, Row, RowKey, RowsExt as _,
+    SCHEDULES_SINCE, json, stored,
 };
 
 pub use self::founding::{Founding, Step};
@@ -98,6 +99,8 @@ pub struct Restored {
     pub sessions: u64,
     /// Number of open jobs. If there are any, jobs are paused on all nodes.
     pub open_jobs: u64,
+    /// Number of declared schedules. If there are any, jobs are paused too.
+    pub schedules: u64,
     /// Position of the base at which the replay began; 0 if it began with the first event.
     pub base: u64,
     /// The events up to this position were not copied, and are read from the backup.
@@ -207,6 +210,12 @@ fn attempt(
     (restored.events, restored.time_ms) = (head.position, head.time_ms);
     restored.sessions = head.sessions;
     restored.open_jobs = count_open_jobs(&state)?;
+    if !options.without_pools {
+        restored.schedules = count_schedules(&state)?;
+    }
+    if restored.schedules > 0 {
+        check_version(node, SCHEDULES_SINCE, "a cluster with schedules")?;
+    }
     restored.left_out = source.position() - last;
     if let Some(Moment::TimeMs(time_ms)) = options.until {
         let earlier = last_restore(restored.events, |position| {
@@ -398,7 +407,7 @@ fn first_commands(
         commands.extend(pools.map(|pool| Body::RemovePool(RemovePool { name: pool.name })));
     }
     // The old cluster may have run them since, and a copy must have no effects outside.
-    if restored.open_jobs > 0 {
+    if restored.open_jobs > 0 || restored.schedules > 0 {
         commands.push(Body::PauseJobs(PauseJobs {
             node: 0,
             paused: true,
@@ -415,6 +424,15 @@ fn count_open_jobs(state: &StateStore) -> io::Result<u64> {
             tools.map(|tool| tool.map(|(_, jobs)| jobs.waiting + jobs.ready + jobs.running));
         counts.sum()
     })
+}
+
+fn count_schedules(state: &StateStore) -> io::Result<u64> {
+    let pools = state.with_view(|view| view.list_pools())?;
+    let counts = pools.iter().filter_map(|pool| {
+        let settings = json::read(&pool.definition_json).ok()?;
+        Some(settings["schedules"].as_object()?.len() as u64)
+    });
+    Ok(counts.sum())
 }
 
 /// Whether the state has rows of jobs. Nodes that only know earlier versions must not get them.

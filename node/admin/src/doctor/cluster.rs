@@ -94,7 +94,9 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
         Err(error) => checks.warn("pools", error.message, error.hint.unwrap_or_default()),
     }
     if is_serving {
-        super::jobs::check(&mut checks, &client, &problems::pauses(&nodes)).await;
+        let pauses = problems::pauses(&nodes);
+        super::jobs::check(&mut checks, &client, &pauses).await;
+        super::schedules::check(&mut checks, &client, &pauses).await;
         super::questions::check(&mut checks, &client).await;
         super::failures::check(&mut checks, &client).await;
     }

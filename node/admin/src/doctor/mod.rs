@@ -7,6 +7,7 @@ mod jobs;
 mod machine;
 mod ports;
 mod questions;
+mod schedules;
 mod tools;
 mod workers;
 

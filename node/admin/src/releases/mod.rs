@@ -3,6 +3,7 @@
 mod job_findings;
 mod past_releases;
 mod rollout;
+mod schedule_changes;
 mod warnings;
 
 use std::path::Path;
@@ -20,6 +21,7 @@ use snakepit_report::{Error, Notes, Result, failed, tell};
 pub use self::job_findings::{Coverage, tell_findings};
 pub use self::past_releases::{PastRelease, PastReleases};
 pub use self::rollout::{Deployed, Rollout};
+pub use self::schedule_changes::{ScheduleChange, current_schedules, schedule_changes};
 pub use self::warnings::Warnings;
 
 /// How long a dry run looks for the cluster.

@@ -246,6 +246,13 @@ fn report(restored: &Restored, is_backup: bool, notes: Notes) {
             counted(restored.open_jobs, "open job")
         );
     }
+    if restored.schedules > 0 {
+        tell!(
+            notes,
+            "warning: jobs are paused, because the old cluster may have run the {} since the restore point\nhint: `snakepit doctor` names those that are due; pause any that must not run again, then run `snakepit job resume`",
+            counted(restored.schedules, "schedule")
+        );
+    }
     if restored.may_lack_writes && is_backup {
         tell!(
             notes,

@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use snakepit_admin::releases::{Packed, Rollout, Warnings, is_reachable, pack};
+use snakepit_admin::releases::{
+    Packed, Rollout, Warnings, current_schedules, is_reachable, pack, schedule_changes,
+};
 use snakepit_local::project::Project;
 use snakepit_proto::release_id;
 use snakepit_report::format::{counted, human_bytes};
@@ -81,6 +83,12 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         warnings
             .add_for_pool(client.as_ref(), &pool, &release.definition_json)
             .await?;
+        let before = current_schedules(client.as_ref(), &pool).await?;
+        for change in
+            schedule_changes(client.as_ref(), &pool, before, &release.definition_json).await
+        {
+            note!("after a deploy: {change}");
+        }
         note!("packed release {id} of {pool}: {count}, {size}");
         return warnings.check();
     };

@@ -77,7 +77,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
             "without_keys": restored.without_keys,
             "users": restored.users,
             "open_jobs": restored.open_jobs,
-            "jobs_paused": restored.open_jobs > 0,
+            "jobs_paused": restored.open_jobs > 0 || restored.schedules > 0,
         }),
     )?;
     if restored.replaces {

@@ -3,13 +3,13 @@
 use serde_json::json;
 use snakepit_admin::overlaps::{REMEDY, overlaps};
 use snakepit_admin::pools::fetch;
-use snakepit_admin::releases::{Coverage, Rollout};
+use snakepit_admin::releases::{Coverage, Rollout, current_schedules, schedule_changes};
 use snakepit_client::Client;
 use snakepit_proto::{hex, release_id};
 use snakepit_report::format::counted;
 
 use crate::input::signals;
-use crate::{Context, Result};
+use crate::{Context, Result, note};
 
 pub(crate) async fn follow(
     context: &Context,
@@ -17,7 +17,13 @@ pub(crate) async fn follow(
     mut rollout: Rollout<'_>,
     interrupted: impl Future<Output = ()>,
 ) -> Result {
+    let before = current_schedules(Some(client), &rollout.pool).await?;
     let deployed = rollout.run(interrupted).await?;
+    let definition = &rollout.release.definition_json;
+    let changes = schedule_changes(Some(client), &rollout.pool, before, definition).await;
+    for change in &changes {
+        note!("{change}");
+    }
     tokio::select! {
         () = rollout.wait_for_job_check() => {}
         () = signals::interrupted() => {}
@@ -59,6 +65,7 @@ pub(crate) async fn follow(
         "serving_nodes": deployed.serving,
         "pending_nodes": deployed.pending,
         "warnings": rollout.warnings.messages,
+        "schedule_changes": changes,
         "job_findings": rollout.job_check.is_some().then(|| findings.collect::<Vec<_>>()),
         "job_coverage": coverage.map(|it| json!({"checked": it.checked, "total": it.total})),
     });

@@ -1,6 +1,7 @@
-//! The cron jobs, in the order of their next runs.
+//! The declared schedules, and then the cron jobs in the order of their next runs.
 
-use snakepit_client::{Job, JobState};
+use snakepit_client::{DeclaredSchedule, Job, JobState, ScheduleState};
+use snakepit_schedule::session;
 
 use super::{ROWS, call, job};
 use crate::html::{Block, Page, Result, Table, Text};
@@ -13,10 +14,22 @@ pub(crate) async fn page(request: Request) -> Result {
     let skip = usize::try_from(request.number("skip")?).unwrap_or(usize::MAX);
     let live = live::start(&request, Subject::Cluster).await?;
     let overview = request.overview().await;
+    let mut blocks = blocks(&overview, skip, ROWS as usize);
+    let declared = overview
+        .declared
+        .iter()
+        .flatten()
+        .skip(skip)
+        .take(ROWS as usize);
+    let commands = Vec::from_iter(declared.map(commands_row));
+    if !commands.is_empty() {
+        let columns = ["Schedule", "Pause or resume", "Run now"];
+        blocks.push(Block::Table(Table::new("Commands", &columns, commands)));
+    }
     Ok(Page::new("Schedules")
         .above(Text::link("Jobs", "/jobs".into()))
         .live(live)
-        .part("schedules", "", blocks(&overview, skip, ROWS as usize)))
+        .part("schedules", "", blocks))
 }
 
 pub(super) fn blocks(overview: &Overview, skip: usize, rows_max: usize) -> Vec<Block> {
@@ -27,15 +40,21 @@ pub(super) fn blocks(overview: &Overview, skip: usize, rows_max: usize) -> Vec<B
     let columns = [
         "Schedule", "Session", "Tool", "Cron", "Next run", "Last run",
     ];
-    let rows = schedules.jobs.iter().skip(skip).take(rows_max).map(row);
-    let mut blocks = Vec::new();
-    if schedules.is_complete || skip < schedules.jobs.len() {
+    let declared = overview.declared.as_deref().unwrap_or_default();
+    let count = declared.len() + schedules.jobs.len();
+    let rows = declared
+        .iter()
+        .map(declared_row)
+        .chain(schedules.jobs.iter().map(row));
+    let rows = rows.skip(skip).take(rows_max);
+    let mut blocks = Vec::from_iter(overview.declared.as_ref().err().map(Block::problem));
+    if schedules.is_complete || skip < count {
         blocks.push(Table::new("Schedules", &columns, rows).or("No schedules found."));
     }
     let next = skip.saturating_add(rows_max);
     blocks.push(Block::steps([
         (skip > 0).then(|| link("First schedules", "/schedules", &[])),
-        (next < schedules.jobs.len()).then(|| {
+        (next < count).then(|| {
             link(
                 "More schedules →",
                 "/schedules",
@@ -49,6 +68,41 @@ pub(super) fn blocks(overview: &Overview, skip: usize, rows_max: usize) -> Vec<B
         ));
     }
     blocks
+}
+
+fn declared_row(declared: &DeclaredSchedule) -> Vec<Text> {
+    let next = match (declared.state, declared.next_run_ms) {
+        (ScheduleState::Dev, _) => Text::dim("only when deployed"),
+        (ScheduleState::Delayed, _) => Text::bad("after the current run"),
+        (ScheduleState::Pending, Some(due_ms)) => Text::plain("pending, ") + Text::time(due_ms),
+        (_, Some(due_ms)) => Text::time(due_ms),
+        (state, None) => Text::bad(state.name()),
+    };
+    let outcome = match JobState::from_name(&declared.last_state) {
+        Some(JobState::Succeeded) => Text::good(&declared.last_state),
+        Some(JobState::Failed) => Text::bad(&declared.last_state),
+        _ => Text::plain(&declared.last_state),
+    };
+    let last = declared.last_job.as_ref().map_or_else(Text::none, |job| {
+        outcome + ", " + Text::link(&job.name, links::job(&job.session, &job.name))
+    });
+    let tool = &declared.schedule.tool;
+    vec![
+        Text::plain(&declared.name),
+        session_link(&session::id(&declared.pool)),
+        link(tool, "/jobs", &[("tool", tool)]),
+        Text::plain(&declared.schedule.cron).code(),
+        next,
+        last,
+    ]
+}
+
+fn commands_row(declared: &DeclaredSchedule) -> Vec<Text> {
+    vec![
+        Text::plain(&declared.name),
+        Text::plain(declared.pause_command()).code(),
+        Text::plain(declared.run_command()).code(),
+    ]
 }
 
 fn row(job: &Job) -> Vec<Text> {

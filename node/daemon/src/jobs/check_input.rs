@@ -123,6 +123,10 @@ impl CheckInput {
         !self.journal.more
     }
 
+    pub(crate) fn is_cron(&self) -> bool {
+        !self.row.cron.is_empty()
+    }
+
     pub(crate) fn has_journal(&self) -> bool {
         !self.journal.entries.is_empty()
     }

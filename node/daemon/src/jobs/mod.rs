@@ -8,7 +8,6 @@
 //! | `submit` | Validates and proposes new jobs |
 //! | `arguments` | Checks arguments against a tool's parameters |
 //! | `keys` | Derives the idempotency keys of child jobs |
-//! | `cron` | Computes run times |
 //! | `permissions` | Decides who owns a job, and who may read its values |
 //! | `read`, `list` | Read jobs from their rows and events |
 //! | `past` | Rebuilds jobs from the event log when their rows are gone |
@@ -27,7 +26,6 @@
 pub(crate) mod arguments;
 mod cancel;
 mod check_input;
-pub(crate) mod cron;
 mod follow;
 mod keys;
 mod list;

@@ -1,6 +1,7 @@
 //! Decides which user a job belongs to, who may read its values, and whether it may still run.
 
 use snakepit_machine::{ID_BYTES_MAX, JobRow, JobRows as _, RowsExt as _};
+use snakepit_schedule::session::PRINCIPAL_PREFIX;
 
 use super::Jobs;
 use crate::failure::{Failure, check_length};
@@ -13,7 +14,10 @@ impl Jobs {
     pub(super) fn resolve_user(&self, context: &RequestContext) -> Result<String, Failure> {
         let (principal, call_id) = (&context.origin.principal, &context.origin.call_id);
         let name = principal.name.split('/').next().unwrap_or_default();
-        if !principal.verified || name == VerifiedUser::NODE_KEY {
+        if !principal.verified
+            || name == VerifiedUser::NODE_KEY
+            || name.starts_with(PRINCIPAL_PREFIX)
+        {
             return Ok(String::new());
         }
         // The Unix user who runs the node is also verified, and may have the same name as a cluster user.

@@ -12,15 +12,19 @@ use snakepit_machine::{
     check_job_name, submit_digest,
 };
 use snakepit_proto::session::{RerunJobRequest, RetryPlan};
+use snakepit_schedule::{cron, current_tool};
 use snakepit_storage::{StateStore, StateView};
 
 use super::outline::{Outline, entry_at, journal_positions};
 use super::read::submit_event_at;
 use super::submit::{digest_with_caller, submit_command};
-use super::{Jobs, cron, risks};
+use super::{Jobs, risks};
 use crate::failure::{Failure, check_length};
 use crate::replica::job_effects::JobEffect;
 use crate::request::RequestContext;
+
+/// Whether workers offer a tool, which is the first argument, in a pool.
+type IsOffered<'a> = &'a (dyn Fn(&str, &str) -> bool + Sync);
 
 /// What a retry would do.
 struct Retry {
@@ -37,6 +41,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
         request: &RerunJobRequest,
+        is_offered: IsOffered<'_>,
     ) -> Result<u64, Failure> {
         let (replica, session_id) = (&self.replica, &request.session_id);
         check_job_name(&request.name)?;
@@ -44,7 +49,7 @@ impl Jobs {
         // this attempt fail. So look for a stored answer both before resubmitting and after a rejection.
         let (index, answer) = match replica.stored_answer(context, session_id).await? {
             Some(stored) => stored,
-            None => match self.propose_retry(context, request).await {
+            None => match self.propose_retry(context, request, is_offered).await {
                 Err(refusal @ Failure::Rejected(_)) => {
                     let stored = replica.stored_answer(context, session_id).await?;
                     stored.ok_or(refusal)?
@@ -155,6 +160,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
         request: &RerunJobRequest,
+        is_offered: IsOffered<'_>,
     ) -> Result<u64, Failure> {
         let replica = &self.replica;
         let retry = self.prepare_retry(context, request).await?;
@@ -170,7 +176,7 @@ impl Jobs {
         let Retry { job, cut, .. } = retry;
         let resubmit = match job.state().is_open() {
             true => None,
-            false => Some(self.resubmission(context, &job).await?),
+            false => Some(self.resubmission(context, &job, is_offered).await?),
         };
         let (index, _) = match (cut, resubmit) {
             (Some(cut), resubmit) => {
@@ -204,6 +210,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
         job: &JobRow,
+        is_offered: IsOffered<'_>,
     ) -> Result<SubmitJob, Failure> {
         let (replica, position) = (&self.replica, job.submitted);
         let submitted = replica
@@ -216,10 +223,13 @@ impl Jobs {
         if job.serial && submitted.metadata.contains_key(SERIAL_GUESS) {
             template.metadata.insert(SERIAL_GUESS.into(), String::new());
         }
+        // If a schedule's tool was renamed, its run would wait forever under the old name.
+        let renamed_tool = current_tool(&replica.state.rows(), job)?
+            .filter(|tool| is_offered(tool, &job.pool) && !is_offered(&job.tool, &job.pool));
         Ok(SubmitJob {
             name: submitted.name,
             replace: Replace::EndedAt(job.position),
-            tool: submitted.tool,
+            tool: renamed_tool.unwrap_or(submitted.tool),
             pool: submitted.pool,
             key: submitted.key,
             arguments: submitted.arguments,
@@ -232,7 +242,8 @@ impl Jobs {
             without_session: job.without_session,
             start_ms: match job.cron.as_str() {
                 "" => 0,
-                text => cron::next_run_ms(text, self.now_ms(context).await?)?,
+                text => cron::next_run_ms(text, self.now_ms(context).await?)
+                    .map_err(Failure::Invalid)?,
             },
             cron: submitted.cron,
             // Older state machine versions reject the retry if one of these dependencies has been pruned.
@@ -313,7 +324,7 @@ fn check_can_retry(job: &JobRow) -> Result<(), Rejection> {
         JobState::Succeeded => ("has succeeded", "submit a new job"),
         _ if !job.cron.is_empty() => (
             "has not finished",
-            "a cron job keeps no failed run; to retry runs, schedule a tool that submits each one as a job of its own",
+            "a cron job keeps no failed run; to retry runs, schedule a tool that submits each one as a job of its own, or declare the schedule in [tool.snakepit.schedules]",
         ),
         _ => (
             "has not finished",

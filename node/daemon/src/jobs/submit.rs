@@ -16,9 +16,10 @@ use snakepit_machine::{
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
 use snakepit_raft::Consistency;
+use snakepit_schedule::cron;
 
+use super::Jobs;
 use super::permissions::session_id_taken_error;
-use super::{Jobs, cron};
 use crate::failure::{Failure, request_id_reused};
 use crate::replica::supports_value_digests;
 use crate::request::{JOBS_CONFIG, RequestContext, has_jobs_config};
@@ -336,7 +337,7 @@ impl Jobs {
             delay_ms: submit.delay_ms,
             start_ms: match submit.cron.as_str() {
                 "" => submit.start_at_ms,
-                text => cron::first_run_ms(text, now_ms)?,
+                text => cron::first_run_ms(text, now_ms).map_err(Failure::Invalid)?,
             },
             tool: submit.tool,
             pool: submit.pool,

@@ -13,12 +13,13 @@ use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::session::Submit;
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_raft::{PoolOffer, ReadyJob, Start, ToolOffer};
+use snakepit_schedule::cron;
 use snakepit_storage::identity::write_json;
 use tokio_util::sync::CancellationToken;
 
 use super::JobExecutor;
 use crate::failure::Failure;
-use crate::jobs::{Parameters, arguments, cron};
+use crate::jobs::{Parameters, arguments};
 use crate::locks::Locked as _;
 use crate::tasks;
 use crate::tools::placement::candidates;
@@ -171,7 +172,8 @@ impl JobExecutor {
             "" => 0,
             // If this node doesn't know the time zone, leave the job to another node. Claiming it without a next run
             // time would end its schedule for good.
-            text => cron::next_run_ms(text, replica.group.now_ms().max(row.due_ms))?,
+            text => cron::next_run_ms(text, replica.group.now_ms().max(row.due_ms))
+                .map_err(Failure::Invalid)?,
         };
         Ok(Start::Claim { rules, next_ms })
     }

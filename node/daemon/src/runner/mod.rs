@@ -16,6 +16,7 @@
 //! | `provisional_serial` | Unblocks jobs that were serial only because their tool was unknown |
 //! | `blocked` | Counts blocked workflows, and retries them after a deploy |
 //! | `early_wake` | Wakes the workflows that a deploy's check may have missed |
+//! | `schedules` | Submits the runs of declared schedules |
 //! | `metrics` | Reports job metrics |
 
 mod attempt;
@@ -28,6 +29,7 @@ mod metrics;
 mod outcome;
 mod provisional_serial;
 mod retry;
+mod schedules;
 mod slot_waits;
 
 use std::collections::BTreeSet;
@@ -88,6 +90,7 @@ pub(crate) fn start(
     tasks::spawn_until(stop, metrics);
     tasks::spawn_until(stop, executor.clone().run_slot_reclaimer());
     tasks::spawn_until(stop, blocked::run_sweeper(catalog.replica.clone()));
+    tasks::spawn_until(stop, schedules::run_ticker(catalog.clone()));
     let sweeper = provisional_serial::run_sweeper(catalog);
     tasks::spawn_until(stop, sweeper);
     tasks::spawn_until(stop, items.run_expiry());

@@ -125,8 +125,9 @@ pub(crate) async fn rerun_job(
 ) -> Reply<RetryJobResponse> {
     let (jobs, context) = (&scope.node.jobs, &scope.context);
     request.session_id = jobs.resolve_session(context, &request.session_id).await?;
+    let is_offered = |tool: &str, pool: &str| scope.node.catalog.specs(tool, pool).next().is_some();
     Ok((
-        jobs.retry_job(context, &request).await?,
+        jobs.retry_job(context, &request, &is_offered).await?,
         RetryJobResponse {},
     ))
 }

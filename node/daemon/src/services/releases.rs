@@ -11,7 +11,7 @@ use snakepit_release::Runtime;
 use super::serve::service;
 use crate::failure::Failure;
 use crate::services::{Reply, Scope};
-use crate::tools::{check_definition, interpreter};
+use crate::tools::{check_definition, interpreter, prepare_schedules};
 
 service! {
     impl releases_server::Releases {}
@@ -85,7 +85,8 @@ pub(super) async fn stage(
     request: StageReleaseRequest,
 ) -> Reply<StageReleaseResponse> {
     let release = request.release.unwrap_or_default();
-    let (_, definition_json) = check_definition(&request.pool, &release.definition_json)?;
+    let (pool, definition_json) = check_definition(&request.pool, &release.definition_json)?;
+    prepare_schedules(&scope.node.replica, &pool).await?;
     let body = Body::StageRelease(StageRelease {
         pool: request.pool,
         rollout: release.rollout,

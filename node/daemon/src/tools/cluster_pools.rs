@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::Catalog;
 use super::job_check::{Baseline, JobChecker};
 use super::releases::Releases;
+use super::schedules::{find_unrunnable, prepare_schedules};
 use crate::failure::{Failure, request_id_reused};
 use crate::jobs::Jobs;
 use crate::replica::Replica;
@@ -166,6 +167,7 @@ impl ClusterPools {
     ) -> Result<(u64, cluster::PutPoolResponse), Failure> {
         let (pool, definition_json) = check_definition(&request.name, &request.definition_json)?;
         self.check_matches_release(&pool).await?;
+        prepare_schedules(&self.replica, &pool).await?;
         let body = Body::PutPool(PutPool {
             definition_json,
             name: pool.name,
@@ -179,7 +181,8 @@ impl ClusterPools {
         Ok((index, cluster::PutPoolResponse { version }))
     }
 
-    /// Rejects settings that would make a deployed pool run different code under the same release id.
+    /// Rejects settings that would make a deployed pool run different code under the same release id, or that schedule
+    /// what this code can't run.
     async fn check_matches_release(&self, pool: &PoolSettings) -> Result<(), Failure> {
         let row = self
             .replica
@@ -199,6 +202,13 @@ impl ClusterPools {
                 "pool {} is deployed, so its release decides adapter, python, venv, cwd, command and env.PYTHONPATH; hint: change them in pyproject.toml, and deploy",
                 pool.name
             )));
+        }
+        if current_release.is_some() && !pool.schedules.is_empty() {
+            let tools = self.catalog.tools(Clone::clone).into_iter();
+            let specs = tools.filter_map(|it| self.catalog.tool_spec(&it.spec.name, &pool.name));
+            if let Some(problem) = find_unrunnable(&pool.schedules, &Vec::from_iter(specs)) {
+                return Err(Failure::Invalid(problem));
+            }
         }
         Ok(())
     }
@@ -265,12 +275,17 @@ impl ClusterPools {
 }
 
 /// Removes whitespace and sorts the keys. Also spells out an inferred `concurrency`, because nodes of release 0.3 won't
-/// run the pool without it.
+/// run the pool without it, and drops an empty `schedules`, which those of 0.7 reject.
 fn normalize(definition: &str, pool: &PoolSettings) -> Result<String, Failure> {
     let mut value = json::read(definition)
         .map_err(|error| Failure::Invalid(format!("the definition is not JSON: {error}")))?;
     if pool.slots > 1 {
         value["concurrency"] = pool.concurrency.name().into();
+    }
+    if pool.schedules.is_empty()
+        && let Some(settings) = value.as_object_mut()
+    {
+        settings.remove("schedules");
     }
     Ok(value.to_string())
 }

@@ -7,6 +7,7 @@
 //! | `jobs` | Checks submits against their tools, and explains why a job isn't starting |
 //! | `cluster_pools` | Runs the pools that the settings and the cluster define |
 //! | `releases` | Installs deployed code, and decides rollouts |
+//! | `schedules` | Checks a pool's schedules before they take effect |
 //! | `job_check` | Predicts what new code would do to open jobs |
 
 mod catalog;
@@ -15,6 +16,7 @@ mod job_check;
 mod jobs;
 pub(crate) mod placement;
 mod releases;
+mod schedules;
 
 use std::sync::Arc;
 
@@ -23,6 +25,7 @@ use snakepit_pool::Pools;
 pub(crate) use self::catalog::{ListedTool, rate_limit, supports_prefetch};
 pub(crate) use self::cluster_pools::{ClusterPools, check_definition};
 pub(crate) use self::releases::interpreter;
+pub(crate) use self::schedules::prepare_schedules;
 use crate::peers::Peers;
 use crate::replica::Replica;
 

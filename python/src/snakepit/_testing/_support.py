@@ -106,6 +106,8 @@ _SETTINGS: Final = (
     *("queue_*", "slots_for_calls", "credits_per_slot"),
     # These only matter for deploys.
     "protect_jobs*",
+    # Schedules never fire in a test, which submits their tools instead.
+    "schedules",
 )
 
 

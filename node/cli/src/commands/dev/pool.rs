@@ -9,12 +9,11 @@ use snakepit_config::parse_pool;
 use snakepit_local::project::{ENV_FILE, MANIFEST, Project};
 use snakepit_local::python;
 use snakepit_proto::HASH_SEED_VARIABLE;
+use snakepit_schedule::DEV_LABEL;
 
 use crate::output::warn;
-use crate::{Error, Result};
+use crate::{Error, Result, note};
 
-/// Marks the pool, so that it can be removed after the project is renamed.
-const LABEL: &str = "snakepit.dev";
 /// Makes workers warn about mistakes in workflows.
 const DEV_VARIABLE: &str = "_SNAKEPIT_DEV";
 
@@ -44,7 +43,7 @@ pub(super) fn read(dir: &Path, python: Option<&str>) -> Result<Project> {
     // A single worker reloads fastest, and loads a model only once.
     settings.entry("size").or_insert(json!(1));
     if let Json::Object(labels) = settings.entry("labels").or_insert(json!({})) {
-        labels.insert(LABEL.into(), json!("true"));
+        labels.insert(DEV_LABEL.into(), json!("true"));
     }
     if let Json::Object(env) = settings.entry("env").or_insert(json!({})) {
         env.insert(DEV_VARIABLE.into(), json!("1"));
@@ -100,10 +99,26 @@ pub(super) async fn apply(client: &Client, project: &Project) -> Result {
     Ok(())
 }
 
+/// List the project's schedules, which don't fire here.
+pub(super) async fn list_schedules(client: &Client, pool: &str) {
+    let schedules = client.declared_schedules().await.unwrap_or_default();
+    for it in schedules.iter().filter(|it| it.pool == pool) {
+        let (name, tool, cron) = (&it.name, &it.schedule.tool, &it.schedule.cron);
+        if it.lacks_tool {
+            note!("warning: schedule {name} names the tool {tool}, which the project doesn't have");
+        } else {
+            note!(
+                "schedule {name} ({cron}) fires only when deployed; to run it now: {}",
+                it.run_command()
+            );
+        }
+    }
+}
+
 /// Remove the pools that the project had under earlier names.
 pub(super) async fn remove_renamed(client: &Client, current: &str) -> Result {
     for (name, settings) in definitions(client).await? {
-        if name != current && settings["labels"][LABEL].is_string() {
+        if name != current && settings["labels"][DEV_LABEL].is_string() {
             client.remove_pool(&name).await?;
         }
     }

@@ -189,11 +189,11 @@ impl<'a> Reloader<'a> {
             return;
         };
         let (name, python) = (&reload.project.name, pool::interpreter(&reload.project));
-        if outcome == Replacement::Replaced
-            && reload.reported.as_ref() != Some(&outcome)
-            && let Err(error) = pool::remove_renamed(self.client, name).await
-        {
-            warn(&error);
+        if outcome == Replacement::Replaced && reload.reported.as_ref() != Some(&outcome) {
+            if let Err(error) = pool::remove_renamed(self.client, name).await {
+                warn(&error);
+            }
+            pool::list_schedules(self.client, name).await;
         }
         match &outcome {
             Replacement::Starting(_) => return,

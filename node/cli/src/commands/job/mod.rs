@@ -303,7 +303,7 @@ async fn retry(context: &Context, client: &Client, id: &JobId, args: &RetryArgs)
             return Err(
                 failed!("job {id} is a cron job, which runs again on its schedule")
                     .hint(CRON_HINT)
-                    .append_hint("to retry failed runs, schedule a tool that submits each one"),
+                    .append_hint("to retry failed runs, schedule a tool that submits each one, or declare the schedule in [tool.snakepit.schedules]"),
             );
         }
         Err(error) => return Err(failure(id)(error)),

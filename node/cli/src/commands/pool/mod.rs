@@ -1,6 +1,7 @@
 //! `snakepit pool`: manages pools of workers.
 
 mod add;
+mod schedules;
 mod set;
 mod tables;
 
@@ -17,7 +18,7 @@ const NOT_PLACED: &str = "the pool does not run: no node has the required labels
 pub(crate) enum Verb {
     /// List worker pools
     Ls,
-    /// Show a pool's settings, tools and workers per node
+    /// Show a pool's settings, tools, schedules and workers per node
     Show {
         /// Pool name
         name: String,

@@ -8,6 +8,7 @@ use snakepit_client::{Circuit, Pool};
 use snakepit_machine::wording::without_hint;
 use snakepit_report::format::human_ms;
 
+use super::schedules;
 use crate::output::{Cell, Column, Tone, line, object, objects, print_note};
 use crate::{Context, Result, note};
 
@@ -175,9 +176,16 @@ pub(super) async fn list(context: &Context) -> Result {
 }
 
 pub(super) async fn show(context: &Context, name: &str) -> Result {
-    let pool = find(fetch(&context.client()?, print_note).await?, name)?;
+    let client = context.client()?;
+    let pool = find(fetch(&client, print_note).await?, name)?;
+    let newest = pool.nodes.iter().max_by_key(|it| it.version);
+    let declared = client
+        .schedules_of(&newest.cloned().unwrap_or_default())
+        .await?;
     if context.is_json() {
-        return context.json(&object(POOLS, &pool));
+        let mut json = object(POOLS, &pool);
+        json["schedules"] = json!(objects(schedules::COLUMNS, &declared));
+        return context.json(&json);
     }
     let tools: BTreeSet<_> = pool.nodes.iter().flat_map(|pool| &pool.tools).collect();
 
@@ -185,12 +193,16 @@ pub(super) async fn show(context: &Context, name: &str) -> Result {
         ("name", Cell::text(name)),
         ("origin", Cell::text(&pool.origin)),
     ];
-    let settings = pool.definition.iter().filter(|(name, _)| *name != "name");
+    let settings = pool
+        .definition
+        .iter()
+        .filter(|(name, _)| !["name", "schedules"].contains(&name.as_str()));
     let settings = settings.map(|(name, value)| (name.as_str(), setting(Some(value))));
     let tools = [("tools", Cell::list(tools, " "))];
     context.fields(origin.into_iter().chain(settings).chain(tools))?;
     line("")?;
     context.table_of(&SHOWN, NODES, &pool.nodes)?;
+    schedules::print(context, &declared)?;
     for pool in pool.nodes.iter().filter(|it| !it.problem_log.is_empty()) {
         let (node, log) = (pool.node_id, pool.problem_log.trim_end());
         crate::output::lines(&format!(

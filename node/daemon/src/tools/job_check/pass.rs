@@ -154,7 +154,14 @@ async fn ask(
         Err(reason) => return Ok(Some(verdicts::new(NotChecked, reason))),
     };
     let Some(tool) = worker.tool(&job.tool.name) else {
-        let reason = "the code doesn't have this tool; hint: keep it until its jobs have ended, or cancel them";
+        let reason = match input.is_cron() {
+            true => {
+                "the code doesn't have the tool of this cron job, which never ends; hint: cancel the job, deploy, and submit it again with the new tool"
+            }
+            false => {
+                "the code doesn't have this tool; hint: keep it until its jobs have ended, or cancel them"
+            }
+        };
         return Ok(Some(verdicts::new(Wait, reason)));
     };
     if let Some(problem) = input.find_mismatch(tool) {

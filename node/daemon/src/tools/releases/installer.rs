@@ -24,6 +24,7 @@ use crate::replica::Replica;
 use crate::tasks;
 use crate::tools::Catalog;
 use crate::tools::job_check::{Baseline, JobChecker};
+use crate::tools::schedules::find_unrunnable;
 
 /// The cache's folder in the data directory.
 const CACHE_FOLDER: &str = "releases";
@@ -209,6 +210,7 @@ impl Installer {
             }
         };
         let (pool, env_warning) = (settings.name.clone(), settings.env_file_warning());
+        let schedules = settings.schedules.clone();
         let standby = self
             .pools
             .start_standby(settings, count_ready_worker)
@@ -216,7 +218,8 @@ impl Installer {
         let (replica, jobs, tools) = (&self.replica, &self.checker.jobs, standby.tools());
         let reported = |key: &str| tools.iter().find_map(|it| it.metadata.get(key).cloned());
         let is_rollback = release.rollout.starts_with(ROLLBACK_PREFIX);
-        if let Some(reason) = reported(DEPLOY_ERROR).filter(|_| !is_rollback) {
+        let problem = reported(DEPLOY_ERROR).or_else(|| find_unrunnable(&schedules, tools));
+        if let Some(reason) = problem.filter(|_| !is_rollback) {
             let log = String::new();
             return Err(StartFailure { reason, log });
         }

@@ -7,8 +7,6 @@ use croner::parser::{CronParser, FixedTimeRule};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use crate::failure::{Failure, check_length};
-
 /// Minute, hour, day of the month, month, and day of the week.
 const FIELD_COUNT: usize = 5;
 /// Each field's name and allowed values, for error messages.
@@ -44,7 +42,7 @@ const TEXT_BYTES_MAX: usize = 256;
 
 /// Expands non-standard syntax such as `@daily`, `0/5` and `22-6`, and leaves other schedules unchanged. Jobs store the
 /// expanded form, because older nodes also compute run times and only understand standard syntax.
-pub(super) fn normalize_schedule(text: String) -> String {
+pub fn normalize_schedule(text: String) -> String {
     if text.len() > TEXT_BYTES_MAX {
         return text;
     }
@@ -114,14 +112,19 @@ fn parse_number(text: &str) -> Option<usize> {
 }
 
 /// Returns the first run time after `after_ms` for a [normalized](normalize_schedule) schedule, in Unix milliseconds.
-pub(crate) fn next_run_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
-    check_length("cron", text, TEXT_BYTES_MAX)?;
+pub fn next_run_ms(text: &str, after_ms: u64) -> Result<u64, String> {
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(format!(
+            "cron has {} bytes, the limit is {TEXT_BYTES_MAX}; hint: shorten it",
+            text.len()
+        ));
+    }
     let invalid = |problem: &dyn Display| {
-        Failure::Invalid(format!(
+        format!(
             "cron is {text:?}: {}; hint: specify minute, hour, day, month and weekday, then an optional time zone, as \
              in \"30 2 * * * Europe/Berlin\"",
             problem.to_string().trim_end_matches('.')
-        ))
+        )
     };
     let words: Vec<_> = text.split_whitespace().collect();
     let zone = match words.get(FIELD_COUNT..) {
@@ -145,9 +148,27 @@ pub(crate) fn next_run_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
     Ok(next.timestamp().as_millisecond().unsigned_abs())
 }
 
+/// Returns the last run time after `after_ms` and up to `now_ms`. It bisects with [`next_run_ms`], so that both agree about
+/// daylight saving time, and a long outage takes few steps.
+pub(crate) fn last_run_ms(text: &str, after_ms: u64, now_ms: u64) -> Option<u64> {
+    let next = |from_ms: u64| {
+        let run_ms = next_run_ms(text, from_ms).ok()?;
+        (from_ms < run_ms && run_ms <= now_ms).then_some(run_ms)
+    };
+    let (mut last_ms, mut bound_ms) = (next(after_ms)?, now_ms);
+    while last_ms < bound_ms {
+        let middle_ms = last_ms.midpoint(bound_ms);
+        match next(middle_ms) {
+            Some(run_ms) => last_ms = run_ms,
+            None => bound_ms = middle_ms,
+        }
+    }
+    Some(last_ms)
+}
+
 /// Like [`next_run_ms`], but rejects oversized steps. Steps restart every hour, day or month, so `*/90` would mean
 /// every 60 minutes.
-pub(super) fn first_run_ms(text: &str, now_ms: u64) -> Result<u64, Failure> {
+pub fn first_run_ms(text: &str, now_ms: u64) -> Result<u64, String> {
     let first = next_run_ms(text, now_ms)?;
     for ((word, (name, _)), step_max) in text
         .split_whitespace()
@@ -158,9 +179,9 @@ pub(super) fn first_run_ms(text: &str, now_ms: u64) -> Result<u64, Failure> {
             .split(',')
             .filter_map(|part| part.split_once('/')?.1.parse().ok());
         if steps.any(|step: u32| step > step_max) {
-            return Err(Failure::Invalid(format!(
+            return Err(format!(
                 "cron is {text:?}: a step of the {name} can be at most {step_max}; hint: for other intervals, let each job submit the next one with a delay"
-            )));
+            ));
         }
     }
     Ok(first)
@@ -309,6 +330,31 @@ mod tests {
     }
 
     #[test]
+    fn the_last_time_is_one_of_the_next_times_when_the_clocks_change() {
+        for (zone, start) in [
+            ("Europe/Berlin", "2027-03-27T22:00Z"),
+            ("Europe/Berlin", "2027-10-30T22:00Z"),
+            ("Australia/Lord_Howe", "2027-04-03T12:00Z"),
+            ("Australia/Lord_Howe", "2027-10-02T12:00Z"),
+        ] {
+            for times in ["30 2", "15,45 1-3", "*/20 *", "10 *", "* 2"] {
+                let (text, start_ms) = (format!("{times} * * * {zone}"), ms(start));
+                let (mut last_ms, mut next_ms) = (None, next_run_ms(&text, start_ms).unwrap());
+                for now_ms in (start_ms..).step_by(5 * 60_000).take(80) {
+                    while next_ms <= now_ms {
+                        (last_ms, next_ms) = (Some(next_ms), next_run_ms(&text, next_ms).unwrap());
+                    }
+                    assert_eq!(
+                        last_run_ms(&text, start_ms, now_ms),
+                        last_ms,
+                        "{text} at {now_ms}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
     fn wrong_texts_are_explained() {
         for (text, problem) in [
             ("", "5 fields"),
@@ -341,11 +387,8 @@ mod tests {
         ] {
             let failure = first_run_ms(&normalize_schedule(text.into()), ms("2027-01-01T00:00Z"))
                 .unwrap_err();
-            let is_explained = failure.to_string().contains(problem);
-            assert!(
-                matches!(failure, Failure::Invalid(_)) && is_explained,
-                "{failure}"
-            );
+            let is_explained = failure.contains(problem);
+            assert!(is_explained, "{failure}");
         }
         assert!(next_run_ms("* * * * *", u64::MAX).is_err());
     }

@@ -1,0 +1,90 @@
+//! Checks that declared schedules run.
+
+use std::time::Duration;
+
+use snakepit_client::{Client, ClientError, DeclaredSchedule, JobState, Pauses, ScheduleState};
+use snakepit_local::check::Checks;
+use snakepit_report::format::counted;
+use snakepit_schedule::session;
+
+use super::jobs::not_checked;
+
+/// Time for the leader to act on a schedule that has just changed or become due.
+const PAUSE: Duration = Duration::from_secs(2);
+
+pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses) {
+    let schedules = match settled_schedules(client).await {
+        Ok(schedules) => schedules,
+        Err(error) => return not_checked(checks, "schedules", &error),
+    };
+    let count = checks.checks.len();
+    for schedule in &schedules {
+        if let Some((problem, remedy)) = find_problem(schedule, pauses) {
+            let (name, pool) = (&schedule.name, &schedule.pool);
+            checks.warn(
+                "schedules",
+                format!("schedule {name} of {pool} {problem}"),
+                remedy,
+            );
+        }
+    }
+    let active = schedules
+        .iter()
+        .filter(|it| it.state == ScheduleState::Active)
+        .count();
+    if active > 0 && checks.checks.len() == count {
+        checks.ok("schedules", counted(active as u64, "active schedule"));
+    }
+}
+
+async fn settled_schedules(client: &Client) -> Result<Vec<DeclaredSchedule>, ClientError> {
+    let schedules = client.declared_schedules().await?;
+    if schedules
+        .iter()
+        .all(|it| it.state != ScheduleState::Pending)
+    {
+        return Ok(schedules);
+    }
+    tokio::time::sleep(PAUSE).await;
+    client.declared_schedules().await
+}
+
+/// A schedule's most urgent problem, and its remedy.
+fn find_problem(schedule: &DeclaredSchedule, pauses: &Pauses) -> Option<(String, String)> {
+    Some(match (schedule.state, &schedule.last_job) {
+        _ if schedule.lacks_tool => (
+            format!(
+                "names the tool {}, which the pool doesn't have",
+                schedule.schedule.tool
+            ),
+            "correct the pool's setting `schedules`".into(),
+        ),
+        (ScheduleState::Paused, _) => (
+            "is paused".into(),
+            format!("resume it with `{}`", schedule.pause_command()),
+        ),
+        (ScheduleState::Delayed, Some(job)) => (
+            format!("is delayed by its run {job}, which is still open"),
+            format!("see `snakepit job show {job}`, and cancel the run if it can't finish"),
+        ),
+        (ScheduleState::Pending, _) if pauses.all => (
+            "is due, and runs as soon as jobs are resumed".into(),
+            format!(
+                "to skip that run, pause it with `{}`",
+                schedule.pause_command()
+            ),
+        ),
+        (ScheduleState::Pending, _) => (
+            "doesn't advance".into(),
+            format!(
+                "if a client has created the session {}, delete it; otherwise see the leader's log",
+                session::id(&schedule.pool)
+            ),
+        ),
+        (_, Some(job)) if schedule.last_state == JobState::Failed.name() => (
+            "has failed in its last run".into(),
+            format!("see `snakepit job show {job}`"),
+        ),
+        _ => return None,
+    })
+}

@@ -1,0 +1,58 @@
+//! Checks that a pool's schedules can run, before its settings take effect. `runner::schedules` runs them.
+
+use snakepit_machine::{RowsExt as _, SCHEDULES_SINCE};
+use snakepit_pool::PoolSettings;
+use snakepit_proto::bridge::ToolSpec;
+use snakepit_schedule::{Schedules, session};
+
+use crate::failure::Failure;
+use crate::jobs::arguments::format_names;
+use crate::replica::Replica;
+
+/// Creates the session of a pool's schedules, if it has any. Schedules never count from before their session's creation,
+/// so this must precede the change of the settings. Fails if a member is too old, or if an ordinary session has the id.
+pub(crate) async fn prepare_schedules(
+    replica: &Replica,
+    pool: &PoolSettings,
+) -> Result<(), Failure> {
+    if pool.schedules.is_empty() {
+        return Ok(());
+    }
+    let context = replica.internal_context(&session::principal(&pool.name))?;
+    replica
+        .check_supports(&context, "schedules", SCHEDULES_SINCE)
+        .await?;
+    let seed = uuid::Uuid::new_v4().simple().to_string();
+    let create = session::create(&pool.name, &seed, replica.limits().ttl_max_ms);
+    let (index, _) = replica.propose(&context, create).await?;
+    replica.wait_until_applied(&context, index).await?;
+    let id = session::id(&pool.name);
+    match replica.state.rows().session(&id)? {
+        Some(row) if session::is_ordinary(&row) => Err(Failure::Refused(format!(
+            "the runs of schedules would be kept in {id}, but an ordinary session has this id; hint: delete that session, or rename the pool"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Why a pool with these tools can't run one of its schedules. Without workers, or with a wildcard adapter, no tools are
+/// listed and nothing can be checked.
+pub(super) fn find_unrunnable(schedules: &Schedules, tools: &[ToolSpec]) -> Option<String> {
+    if tools.is_empty() {
+        return None;
+    }
+    schedules.iter().find_map(|(name, schedule)| {
+        let tool = &schedule.tool;
+        let Some(spec) = tools.iter().find(|spec| spec.name == *tool) else {
+            return Some(format!(
+                "schedule {name} names the tool {tool}, which the pool doesn't have; hint: its tools are {}",
+                format_names(tools.iter().map(|spec| &spec.name))
+            ));
+        };
+        let required = spec.parameters.iter().find(|parameter| parameter.required)?;
+        Some(format!(
+            "schedule {name} passes no arguments, but the tool {tool} needs one for {}; hint: give the parameter a default",
+            required.name
+        ))
+    })
+}

@@ -1,0 +1,18 @@
+//! Cron expressions, and the schedules that a pool declares in its settings. This crate has no I/O, clock or randomness.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `cron` | Computes run times, also for cron jobs |
+//! | `declaration` | Reads and validates the setting |
+//! | `session` | Defines what the session `schedules:POOL` stores |
+//! | `plan` | Decides which commands the leader proposes |
+
+pub mod cron;
+mod declaration;
+mod plan;
+pub mod session;
+#[cfg(test)]
+mod tests;
+
+pub use self::declaration::{DEV_LABEL, Declaration, Schedule, Schedules, problems};
+pub use self::plan::{Tick, current_tool, plan};

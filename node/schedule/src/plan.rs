@@ -1,0 +1,266 @@
+//! Decides what a pool's schedules need next.
+//!
+//! One commit submits a run and advances its cursor, on condition that the variables it has read are unchanged. So any
+//! number of leaders can propose their plans, however late, and no due time runs twice.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use snakepit_machine::types::ANY;
+use snakepit_machine::{
+    Body, ChangeAction, Commit, CommitJobs, JobRow, JobRows as _, PoolRow, Replace, Rows,
+    RowsError, RowsExt as _, SERIAL_GUESS, SeenVariable, SessionRow, SubmitJob, TouchSession,
+    Value, VariableChange,
+};
+
+use crate::cron;
+use crate::declaration::{Declaration, Schedule, Schedules};
+use crate::session::{self, Cursor, DECLARED_VARIABLE, SEED_KEY};
+
+/// What a plan depends on besides the rows.
+#[derive(Clone, Copy, Debug)]
+pub struct Tick<'a> {
+    /// The cluster's time. The rows must be at least this recent.
+    pub now_ms: u64,
+    /// The TTL of a new session.
+    pub ttl_ms: u64,
+    /// A random seed for a new session.
+    pub seed: &'a str,
+}
+
+/// Returns the commands to propose as [`session::principal`]. They are independent, and a rejected one needs no handling
+/// but the next plan. `is_serial` says whether a tool is serial, if any worker has it.
+pub fn plan(
+    rows: &dyn Rows,
+    pool: &PoolRow,
+    tick: Tick<'_>,
+    is_serial: &dyn Fn(&str) -> Option<bool>,
+) -> Result<Vec<Body>, RowsError> {
+    let declaration = Declaration::read(&pool.definition_json);
+    let needs_session = !declaration.schedules.is_empty();
+    let session = match rows.session(&session::id(&pool.name))? {
+        Some(session) if rows.is_alive(&*session, tick.now_ms)? => session,
+        _ if needs_session => return Ok(vec![session::create(&pool.name, tick.seed, tick.ttl_ms)]),
+        _ => return Ok(Vec::new()),
+    };
+    if session::is_ordinary(&session) {
+        return Ok(Vec::new());
+    }
+    let schedules = match declaration.is_dev() {
+        true => Schedules::new(),
+        false => declaration.schedules,
+    };
+    let planner = Planner {
+        rows,
+        pool,
+        session: &session,
+        now_ms: tick.now_ms,
+        is_serial,
+    };
+    let mut commands = Vec::from_iter(planner.reconcile(&schedules)?);
+    if commands.is_empty() {
+        for (name, schedule) in &schedules {
+            commands.extend(planner.advance(name, schedule)?);
+        }
+    }
+    if needs_session && session.wants_touch(tick.now_ms) {
+        let session_id = session.id.clone();
+        commands.push(Body::TouchSession(TouchSession { session_id }));
+    }
+    Ok(commands)
+}
+
+/// If a job is the run of a schedule that is still declared, returns the tool that the schedule names now.
+pub fn current_tool(rows: &dyn Rows, job: &JobRow) -> Result<Option<String>, RowsError> {
+    if job.session_id != session::id(&job.pool) {
+        return Ok(None);
+    }
+    let (Some(pool), Some(session), Some((name, _))) = (
+        rows.pool(&job.pool)?,
+        rows.session(&job.session_id)?,
+        job.name.rsplit_once('-'),
+    ) else {
+        return Ok(None);
+    };
+    let is_run = job.key == run_key(&session, &job.name);
+    let schedule = Declaration::read(&pool.definition_json)
+        .schedules
+        .remove(name);
+    Ok(schedule.filter(|_| is_run).map(|schedule| schedule.tool))
+}
+
+/// The idempotency key of a run. A restored cluster derives the same one, so this must never change between releases.
+fn run_key(session: &SessionRow, job_name: &str) -> String {
+    let seed = session.metadata.get(SEED_KEY).map_or("", String::as_str);
+    blake3::hash(format!("{seed}/{job_name}").as_bytes()).to_hex()[..32].to_owned()
+}
+
+struct Planner<'a> {
+    rows: &'a dyn Rows,
+    pool: &'a PoolRow,
+    session: &'a SessionRow,
+    now_ms: u64,
+    is_serial: &'a dyn Fn(&str) -> Option<bool>,
+}
+
+impl Planner<'_> {
+    /// Records which schedules are declared, and starts the cursors of new and changed ones.
+    fn reconcile(&self, schedules: &Schedules) -> Result<Option<Body>, RowsError> {
+        let mut commit = self.begin();
+        let (declared, _) = self.read(&mut commit, DECLARED_VARIABLE)?;
+        let declared: Option<BTreeSet<String>> = parse(declared);
+        let is_wiped = declared.is_none() && self.session.updates > 0;
+        let declared = declared.unwrap_or_default();
+        for (name, schedule) in schedules {
+            let (value, version) = self.read(&mut commit, &session::cursor_variable(name))?;
+            let stored: Option<Cursor> = parse(value);
+            let is_intact = stored.as_ref().is_some_and(|it| it.version == version);
+            let (mut cursor, cron) = (stored.unwrap_or_default(), schedule.expression());
+            let is_known = declared.contains(name);
+            if is_intact && is_known && cursor.cron == cron {
+                continue;
+            }
+            cursor.after_ms = if is_intact {
+                cursor.after_ms.max(self.pool.updated_ms)
+            } else if is_known || is_wiped || version > 0 {
+                // A client has changed or deleted the cursor, so any earlier time may have run.
+                self.now_ms
+            } else {
+                self.pool.updated_ms.max(self.session.created_ms)
+            };
+            (cursor.cron, cursor.version) = (cron, version);
+            commit.changes.push(set_cursor(name, cursor));
+        }
+        if !declared.iter().eq(schedules.keys()) {
+            let names = json!(Vec::from_iter(schedules.keys())).to_string();
+            commit
+                .changes
+                .push(set(DECLARED_VARIABLE.into(), Value::List(names)));
+        }
+        Ok((!commit.changes.is_empty()).then_some(Body::Commit(commit)))
+    }
+
+    /// Records how a schedule's last run has ended, and submits or skips the run that is due.
+    fn advance(&self, name: &str, schedule: &Schedule) -> Result<Option<Body>, RowsError> {
+        let mut commit = self.begin();
+        self.read(&mut commit, DECLARED_VARIABLE)?;
+        let (pause, _) = self.read(&mut commit, &session::pause_variable(name))?;
+        let is_paused = pause.is_some_and(|value| value != Value::Boolean(false));
+        let (value, _) = self.read(&mut commit, &session::cursor_variable(name))?;
+        let Some(stored) = parse::<Cursor>(value) else {
+            return Ok(None);
+        };
+        let mut cursor = stored.clone();
+        // Nothing plans for a removed pool, so its cursors are unchanged when it returns.
+        cursor.after_ms = cursor.after_ms.max(self.pool.created_ms);
+        let last_run = match snakepit_machine::check_job_name(&cursor.last_job) {
+            Ok(()) => self.rows.job(&self.session.id, &cursor.last_job)?,
+            Err(_) => None,
+        };
+        match last_run.map(|job| job.state()) {
+            Some(state) if state.is_open() => cursor.last_state = Cursor::OPEN.into(),
+            Some(state) => cursor.last_state = state.name().into(),
+            // It ended and was pruned while the schedule wasn't declared.
+            None if cursor.last_state == Cursor::OPEN => cursor.last_state = "unknown".into(),
+            None => {}
+        }
+        let must_wait = cursor.last_state == Cursor::OPEN || self.rows.pauses()?.all;
+        let mut submit = Vec::new();
+        if (is_paused || !must_wait)
+            && let Some(due_ms) = cron::last_run_ms(&cursor.cron, cursor.after_ms, self.now_ms)
+        {
+            cursor.after_ms = due_ms;
+            if !is_paused {
+                let run = self.run(name, schedule, due_ms)?;
+                (cursor.last_job, cursor.last_state) = (run.name.clone(), Cursor::OPEN.into());
+                submit.push(run);
+            }
+        }
+        if cursor == stored {
+            return Ok(None);
+        }
+        commit.changes.push(set_cursor(name, cursor));
+        let end = None;
+        Ok(Some(Body::CommitJobs(CommitJobs {
+            commit,
+            submit,
+            end,
+        })))
+    }
+
+    fn run(&self, name: &str, schedule: &Schedule, due_ms: u64) -> Result<SubmitJob, RowsError> {
+        let due = Timestamp::from_millisecond(due_ms.cast_signed()).unwrap_or_default();
+        let name = format!("{name}-{}", due.strftime("%Y%m%dT%H%M"));
+        let key = run_key(self.session, &name);
+        let is_serial = (self.is_serial)(&schedule.tool);
+        let guess = is_serial
+            .is_none()
+            .then(|| (SERIAL_GUESS.to_owned(), String::new()));
+        Ok(SubmitJob {
+            // A client's job with this name must not stand in for the run.
+            replace: match self.rows.job(&self.session.id, &name)? {
+                Some(job) if job.key != key => Replace::Always,
+                _ => Replace::Never,
+            },
+            name,
+            tool: schedule.tool.clone(),
+            pool: self.pool.name.clone(),
+            digest: blake3::hash(key.as_bytes()).as_bytes().to_vec(),
+            key,
+            serial: is_serial != Some(false),
+            metadata: guess.into_iter().collect(),
+            start_ms: due_ms,
+            ..SubmitJob::default()
+        })
+    }
+
+    /// An empty commit that fails if the session has been recreated.
+    fn begin(&self) -> Commit {
+        Commit {
+            session_id: self.session.id.clone(),
+            state: Some(self.session.into()),
+            ..Commit::default()
+        }
+    }
+
+    /// Returns a variable's value and version, and makes the commit depend on it. A missing one has version 0.
+    fn read(&self, commit: &mut Commit, name: &str) -> Result<(Option<Value>, u64), RowsError> {
+        let row = self.rows.variable_named(&self.session.id, name)?;
+        let version = row.as_ref().map_or(0, |row| row.version);
+        commit.seen.push(SeenVariable {
+            name: name.to_owned(),
+            id: row.as_ref().map(|row| row.id.clone()).unwrap_or_default(),
+            version,
+        });
+        Ok((row.map(|row| row.value.clone()), version))
+    }
+}
+
+fn parse<T: DeserializeOwned>(value: Option<Value>) -> Option<T> {
+    match value? {
+        Value::Map(text) | Value::List(text) => serde_json::from_str(&text).ok(),
+        _ => None,
+    }
+}
+
+fn set_cursor(schedule: &str, mut cursor: Cursor) -> VariableChange {
+    cursor.version += 1;
+    set(
+        session::cursor_variable(schedule),
+        Value::Map(json!(cursor).to_string()),
+    )
+}
+
+fn set(name: String, value: Value) -> VariableChange {
+    VariableChange {
+        name,
+        action: ChangeAction::Set {
+            value: Ok(value),
+            type_name: ANY.into(),
+        },
+        rules_position: 0,
+        written_at: String::new(),
+    }
+}

@@ -1,0 +1,80 @@
+//! The session `schedules:POOL`, which stores the runs of a pool's schedules and how far each schedule has come.
+//!
+//! Clients can write its variables, so they only affect when a schedule runs, never what it runs. These names and formats
+//! are stored, and must stay readable.
+
+use serde::{Deserialize, Serialize};
+use snakepit_machine::{Body, CreateSession, Principal, SessionConfig, SessionRow};
+
+/// The prefix of the principals of runs. User names have no colon, so no token can claim one.
+pub const PRINCIPAL_PREFIX: &str = "schedule:";
+/// The variable with the names that were declared when the leader last looked. A removed schedule keeps its cursor, so
+/// that its last run is still known after a rollback.
+pub(crate) const DECLARED_VARIABLE: &str = "schedules.declared";
+/// The metadata key of the random seed from which the idempotency keys of runs derive.
+pub(crate) const SEED_KEY: &str = "snakepit.seed";
+/// Identifies the session. Clients can only set the cache TTL in whole seconds.
+const CONFIG: SessionConfig = SessionConfig {
+    enable_caching: false,
+    cache_ttl_ms: 1,
+    enable_telemetry: false,
+};
+
+/// How far a schedule has come.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    /// The schedule's [expression](crate::Schedule::expression).
+    pub cron: String,
+    /// Only later due times can still run.
+    pub after_ms: u64,
+    /// The name of the last run; empty if there was none.
+    pub last_job: String,
+    /// [`Self::OPEN`], or the state in which that run has ended. It outlasts the job's retention.
+    pub last_state: String,
+    /// The version of the variable that the leader wrote. It differs after an edit or a rollback of the session.
+    pub version: u64,
+}
+
+impl Cursor {
+    /// The state of a run that hasn't ended.
+    pub const OPEN: &str = "open";
+}
+
+/// The id of a pool's session.
+pub fn id(pool: &str) -> String {
+    format!("schedules:{pool}")
+}
+
+/// The variable with a schedule's [`Cursor`].
+pub fn cursor_variable(schedule: &str) -> String {
+    format!("{schedule}.cursor")
+}
+
+/// The variable that pauses a schedule, unless it is missing or `false`. Nodes never write it.
+pub fn pause_variable(schedule: &str) -> String {
+    format!("{schedule}.paused")
+}
+
+/// The principal that submits a pool's runs.
+pub fn principal(pool: &str) -> Principal {
+    Principal {
+        name: format!("{PRINCIPAL_PREFIX}{pool}"),
+        verified: true,
+    }
+}
+
+/// The command that creates a pool's session, unless a session has its id.
+pub fn create(pool: &str, seed: &str, ttl_ms: u64) -> Body {
+    Body::CreateSession(CreateSession {
+        session_id: id(pool),
+        metadata: [(SEED_KEY.to_owned(), seed.to_owned())].into(),
+        ttl_ms,
+        config: CONFIG,
+        subject: String::new(),
+    })
+}
+
+/// Whether a client has created this session, so that schedules must leave it alone.
+pub fn is_ordinary(session: &SessionRow) -> bool {
+    session.config != CONFIG
+}

@@ -139,6 +139,7 @@ def _simulations() -> list[Stage]:
     runs = {
         "simulation": ["--seeds", _SIMULATION_SEEDS],
         "scheduling": ["--scheduling", "--seeds", "9"],
+        "schedules": ["--cron", "--seeds", "10"],
         "known bugs": ["--seeds", "300", "--bugs", "--passed", _SIMULATION_SEEDS],
     }
     stages: list[Stage] = []

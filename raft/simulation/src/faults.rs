@@ -130,7 +130,7 @@ async fn replace_state_of_leader(world: &World) -> Result<(), String> {
 }
 
 /// Disconnect one machine, in one direction or both, or disconnect random links.
-async fn cut_links(world: &World) {
+pub async fn cut_links(world: &World) {
     let ids = world.running_ids();
     let shape = world.random(3);
     let isolated = random_machines(world, 1);
@@ -152,7 +152,7 @@ async fn cut_links(world: &World) {
     world.network.cut([]);
 }
 
-async fn wrong_clock(world: &World) {
+pub async fn wrong_clock(world: &World) {
     let ahead_ms = [2 * HOUR_MS, -2 * HOUR_MS, 3_000][world.random(3) as usize];
     let clocks = random_machines(world, 1)
         .first()
@@ -164,7 +164,7 @@ async fn wrong_clock(world: &World) {
     }
 }
 
-async fn transfer_leadership(world: &World) {
+pub async fn transfer_leadership(world: &World) {
     for id in world.running_ids() {
         let transfer = world.call(id, |group| async move { group.transfer_leader(None).await });
         transfer.await;

@@ -3,11 +3,11 @@
 //! machines. The seed determines the whole run.
 //!
 //! ```text
-//! snakepit-simulation [--seeds N] [--from SEED] [--repeat] [--liveness] [--scheduling | --bugs | --bug NAME] [--passed N]
+//! snakepit-simulation [--seeds N] [--from SEED] [--repeat] [--liveness] [--scheduling | --cron | --bugs | --bug NAME] [--passed N]
 //! ```
 //!
 //! With `--scheduling`, the machines have no faults, but their tools do: see `scheduling`. With `--liveness`, each seed
-//! ends after its first, lasting fault: see `liveness`.
+//! ends after its first, lasting fault: see `liveness`. With `--cron`, declared schedules run: see `schedules`.
 //!
 //! With `--repeat`, each seed runs twice and must give the same result. With `--bugs`, the known bugs are enabled one
 //! after another, and the simulation must find each of them within `N` seeds. A bug counts as found only if the
@@ -29,6 +29,7 @@ mod liveness;
 mod members;
 mod network;
 mod restore;
+mod schedules;
 mod scheduling;
 mod suspicions;
 mod transfers;
@@ -53,6 +54,7 @@ struct Options {
     repeat: bool,
     scheduling: bool,
     liveness: bool,
+    cron: bool,
     /// The known bugs to find.
     bugs: Vec<Bug>,
     /// Seeds from 1 to this one are known to pass without a bug.
@@ -106,6 +108,7 @@ fn options() -> Result<Options, String> {
         repeat: false,
         scheduling: false,
         liveness: false,
+        cron: false,
         bugs: Vec::new(),
         passed: 0,
     };
@@ -124,13 +127,14 @@ fn options() -> Result<Options, String> {
             "--repeat" => options.repeat = true,
             "--scheduling" => options.scheduling = true,
             "--liveness" => options.liveness = true,
+            "--cron" => options.cron = true,
             "--bugs" => options.bugs = [&BUGS[..], &JOB_BUGS].concat(),
             "--bug" => options
                 .bugs
                 .push(bug_named(&arguments.next().unwrap_or_default())?),
             other => {
                 return Err(format!(
-                    "unknown option {other}; hint: --seeds N, --from SEED, --repeat, --liveness, --scheduling, --bugs, --bug NAME, --passed N"
+                    "unknown option {other}; hint: --seeds N, --from SEED, --repeat, --liveness, --scheduling, --cron, --bugs, --bug NAME, --passed N"
                 ));
             }
         }
@@ -179,6 +183,7 @@ fn simulate(seed: u64, options: &Options) -> Result<Report, String> {
         let mut runtime = Runtime::with_seed(seed);
         let report = match options.scheduling {
             true => runtime.block_on(scheduling::run(seed)),
+            false if options.cron => runtime.block_on(schedules::run(seed)),
             false if options.liveness => runtime.block_on(world::run_liveness(seed)),
             false => runtime.block_on(world::run(seed)),
         };

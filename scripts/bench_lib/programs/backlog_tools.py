@@ -9,10 +9,11 @@ from snakepit import AsyncTransaction, durable, now, step, workflow
 
 
 @durable(serial=True, retries=3)
-async def answer(session: AsyncTransaction, text: str) -> AsyncIterator[str]:
-    """Answer a chat turn with one token."""
+async def answer(session: AsyncTransaction, text: str = "hello", seconds: float = 0) -> AsyncIterator[str]:
+    """Answer a chat turn with one token, and finish after some time."""
     await session.last("chat", 20)
     yield text
+    await asyncio.sleep(seconds)
     session.extend("chat", [text, text])
 
 

@@ -16,7 +16,7 @@ from snakepit import (
 )
 
 from bench_lib.programs import step_tools
-from bench_lib.programs.chats import chain, digest, message, model
+from bench_lib.programs.chats import STEPS, chain, digest, message, model
 
 
 @durable(serial=True, retries=3, timeout_s=120, rate="100000/s")
@@ -54,7 +54,21 @@ def workflow_steps(text: str) -> str:
     return chain(work, text)
 
 
+@step(each_call=True)
+async def async_work(text: str) -> str:
+    """Return 256 bytes."""
+    return digest(text)
+
+
+@workflow
+async def async_steps(text: str) -> str:
+    """Run ten async steps."""
+    for _ in range(STEPS):
+        text = await async_work(text)
+    return text
+
+
 @durable
 def durable_steps(text: str) -> str:
-    """The same without a journal."""
+    """Run ten steps without a journal."""
     return chain(work, text)

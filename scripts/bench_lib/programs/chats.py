@@ -21,7 +21,7 @@ HISTORIES = {"stream": 20, "agent": 40}
 # The time for each token, for the operations that stream.
 TOKEN_S = {"stream": MODEL_S / TOKENS, "agent": MODEL_S / TOKENS, "paced": 0.02}
 # The operations that run a job of durable steps, without a session.
-STEP_OPS = ("workflow", "durable")
+STEP_OPS = ("workflow", "async", "durable")
 STEPS = 10
 STEP_BYTES = 256
 # Sessions that are filled at the same time.

@@ -1,8 +1,8 @@
 """Measure what a bystander waits for beside somebody else's backlog, on three nodes with a project's pool.
 
-Every 100 ms, the bystander starts a set and a one-token chat turn. Each latency counts from the planned
-start. The backlogs are slow jobs that use no CPU, and workflows whose timers fire together before five steps.
-To compare their durations, run this with --unpaced too.
+Every 100 ms, the bystander starts a set, and a one-token chat turn or an empty job. Each latency counts from
+the planned start. The backlogs are slow jobs that use no CPU, of another tool or of the bystander's own, and
+workflows whose timers fire together before five steps. To compare their durations, add --unpaced.
 """
 
 from __future__ import annotations
@@ -36,16 +36,18 @@ TIMEOUT_S = 300
 JOBS_PER_SESSION = 50
 # Enough that a turn doesn't wait for the previous one of its own chat.
 CHATS = 300
-COLUMNS = (
-    "Beside | Set p50, p99 (ms) | p50 / idle | First token p50, p99 (ms) | p50 / idle | Time (s) | Entries"
-)
+# The tools of a slow backlog and of the bystander.
+SLOW_ROWS = {"other": ("slow", "answer"), "same-job": ("slow", "slow"), "same-chat": ("answer", "answer")}
+COLUMNS = "Beside | Set p50, p99 (ms) | p50 / idle | Response p50, p99 (ms) | p50 / idle | Time (s) | Entries"
 
 
 def submit(client: Client, tool: str, arguments: Sequence[dict[str, Any]]) -> None:
     """Submit one job for each set of arguments."""
-    for first in range(0, len(arguments), JOBS_PER_SESSION):
+    # The turns of one chat would run one at a time.
+    count = 1 if tool == "answer" else JOBS_PER_SESSION
+    for first in range(0, len(arguments), count):
         with client.create_session(f"{tool}-{first}").transaction() as transaction:
-            for keywords in arguments[first : first + JOBS_PER_SESSION]:
+            for keywords in arguments[first : first + count]:
                 transaction.submit(tool, **keywords)
 
 
@@ -56,9 +58,9 @@ def wait_for_jobs(client: Client, tool: str, states: Sequence[str] = ("open",)) 
 
 
 async def observe(
-    client: AsyncClient, chats: Sequence[AsyncSession], work: Awaitable[None]
+    client: AsyncClient, chats: Sequence[AsyncSession], work: Awaitable[None], tool: str = "answer"
 ) -> tuple[list[float], list[float], float]:
-    """Return the latencies of sets and of first tokens during some work, and its duration, in seconds."""
+    """Return the latencies of sets and of a tool's first responses during some work, and its duration."""
     sets: list[float] = []
     tokens: list[float] = []
 
@@ -70,13 +72,18 @@ async def observe(
         arrivals = [time.perf_counter() async for _ in client.stream("answer", chat.id, text="hello")]
         tokens.append(arrivals[0] - due)
 
+    async def job(chat: AsyncSession, due: float) -> None:
+        await client.call(tool, chat.id, seconds=0)
+        tokens.append(time.perf_counter() - due)
+
+    request = turn if tool == "answer" else job
     task = asyncio.ensure_future(work)
     began = due = time.perf_counter()
     rotation = itertools.cycle(chats[1:])
     async with asyncio.TaskGroup() as requests:
         while not task.done():
             requests.create_task(write(due))
-            requests.create_task(turn(next(rotation), due))
+            requests.create_task(request(next(rotation), due))
             due += INTERVAL_S
             await asyncio.sleep(due - time.perf_counter())
     await task
@@ -87,9 +94,9 @@ async def measure(cluster: Cluster, batch: Client, flags: argparse.Namespace) ->
     """Print one row for the idle cluster, and one for each backlog."""
     idle_s: dict[int, float] = {}
 
-    async def add_row(name: str, work: Awaitable[None]) -> None:
+    async def add_row(name: str, work: Awaitable[None], tool: str = "answer") -> None:
         entries = cluster.counters()["entries"]
-        sets, tokens, duration_s = await observe(client, chats, work)
+        sets, tokens, duration_s = await observe(client, chats, work, tool)
         row: list[object] = [name]
         for column, times in enumerate((sets, tokens)):
             row.append(", ".join(f"{quantile_us(times, it) / 1000:.0f}" for it in (0.5, 0.99)))
@@ -97,11 +104,11 @@ async def measure(cluster: Cluster, batch: Client, flags: argparse.Namespace) ->
         row += [f"{duration_s:.1f}", cluster.counters()["entries"] - entries]
         print("|", " | ".join(map(str, row)), "|", flush=True)
 
-    def run_slow_jobs() -> None:
+    def run_slow_jobs(tool: str) -> None:
         generator = random.Random(0)  # noqa: S311
         times = [flags.job_seconds * generator.uniform(0.75, 1.25) for _ in range(flags.jobs)]
-        submit(batch, "slow", [{"seconds": seconds} for seconds in times])
-        wait_for_jobs(batch, "slow")
+        submit(batch, tool, [{"seconds": seconds} for seconds in times])
+        wait_for_jobs(batch, tool)
 
     async with AsyncClient(cluster.endpoints, principal="bystander", timeout_s=TIMEOUT_S) as client:
         chats = await asyncio.gather(*(client.create_session(f"chat-{it}") for it in range(CHATS)))
@@ -109,8 +116,9 @@ async def measure(cluster: Cluster, batch: Client, flags: argparse.Namespace) ->
         await observe(client, chats, asyncio.sleep(2))
         print(f"| {COLUMNS} |", "|---" * (COLUMNS.count("|") + 1) + "|", sep="\n")
         await add_row("Nothing", asyncio.sleep(flags.idle))
-        if flags.jobs:
-            await add_row(f"{flags.jobs:,} slow jobs", asyncio.to_thread(run_slow_jobs))
+        for row in flags.rows if flags.jobs else ():
+            theirs, own = SLOW_ROWS[row]
+            await add_row(f"{flags.jobs:,} slow jobs, {row}", asyncio.to_thread(run_slow_jobs, theirs), own)
         if flags.timers:
             due = time.time() + flags.timer_seconds
             await asyncio.to_thread(submit, batch, "timer", [{"due": due}] * flags.timers)
@@ -129,6 +137,7 @@ def main(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("--idle", type=float, default=5.0, help="seconds without a backlog (5)")
     add("--jobs", type=int, default=1200, help="slow jobs; 0 skips them (1200)")
+    add("--rows", nargs="+", choices=SLOW_ROWS, default=SLOW_ROWS, help="their tool (all three)")
     add("--job-seconds", type=float, default=20.0, help="their mean duration (20)")
     add("--timers", type=int, default=5000, help="workflows with a timer; 0 skips them (5000)")
     add("--timer-seconds", type=float, default=40.0, help="the time to start them all (40)")

@@ -50,7 +50,7 @@ PACKAGES = {
     ),
 }
 RIVALS = ("postgres", "restate", "langgraph", "dbos", "etcd")
-ROWS = ("stream", "stream-http", "steps", "durable", "agent", "tools", "failover")
+ROWS = ("stream", "stream-http", "steps", "async-steps", "durable", "agent", "tools", "failover")
 # The number of streamed chats at which each system is fastest on two cores.
 CHATS = {"snakepit": 500, "postgres": 500, "restate": 500, "langgraph": 250, "dbos": 31}
 HEADER = "Workload | Snakepit | Entries; requests | Compared with | Its result | Ratio"
@@ -89,8 +89,8 @@ def workloads(flags: argparse.Namespace) -> Iterator[list[Comparison]]:
     steps = []
     for callers in flags.callers:
         engines = selected(*(Side(name, Cell("workflow", callers)) for name in ("dbos", "restate")))
-        for row, op in (("steps", "workflow"), ("durable", "durable")):
-            steps.append(Comparison(row, f"Ten steps, `@{op}`", Side("snakepit", Cell(op, callers)), engines))
+        for row, op in (("steps", "workflow"), ("async-steps", "async"), ("durable", "durable")):
+            steps.append(Comparison(row, f"Ten steps, {op}", Side("snakepit", Cell(op, callers)), engines))
     agent = Comparison("agent", "Agent", chats("agent", 31, "agent"), selected(chats("dbos", 62, "agent")))
     tools = []
     for cell in (cell_of("many", "plain"), *(cell_of(name, "atomic") for name in CELLS)):
@@ -261,7 +261,8 @@ def read_flags(parser: argparse.ArgumentParser, words: Sequence[str] | None = No
 
     add_project(parser)
     add = parser.add_argument
-    add("--rows", type=names, default="stream,steps,failover", help=f"of {','.join(ROWS)} (%(default)s)")
+    rows = "stream,steps,async-steps,failover"
+    add("--rows", type=names, default=rows, help=f"of {','.join(ROWS)} (%(default)s)")
     add("--against", type=names, default=",".join(RIVALS), help="other systems, or none (%(default)s)")
     add("--rounds", type=int, default=3, help="measurements of each side (3)")
     add("--duration", type=float, default=20.0, help="seconds per measurement (20)")

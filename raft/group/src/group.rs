@@ -20,8 +20,7 @@ use crate::barrier::{Consistency, ReadParts, Reads};
 use crate::clock::{Clocks, ClusterClock};
 use crate::error::TransferError;
 use crate::failover::{Contacts, Failover};
-use crate::job_leader::JobLeader;
-use crate::job_leader::finder::Finder;
+use crate::job_leader::{JobLeader, REQUESTS_MAX};
 use crate::link_probe::LinkProbe;
 use crate::network::{Network, stalled};
 use crate::options::RaftOptions;
@@ -231,14 +230,9 @@ impl Group {
             stop: stop.clone(),
         });
         let job_index = state.job_index();
+        let (finder, job_requests) = mpsc::channel(REQUESTS_MAX);
         let job_leader = JobLeader {
-            finder: Finder::start(
-                store.clone(),
-                job_index.clone(),
-                leadership.clone(),
-                clock.clone(),
-                stop.clone(),
-            ),
+            finder,
             reads: reads.clone(),
             leadership: leadership.clone(),
             forwarder,
@@ -297,7 +291,7 @@ impl Group {
         };
         runtime::spawn(group.clone().follow_goal());
         runtime::spawn(group.clone().announce_moves());
-        runtime::spawn(group.clone().sweep_jobs());
+        group.lead_jobs(job_requests);
         runtime::spawn(group.clone().watch_disk(log_writes, state_writes));
         runtime::spawn(group.clone().watch_replication());
         Ok(group)

@@ -6,13 +6,13 @@
 //! | Module | Content |
 //! |---|---|
 //! | `copies` | Copies of snapshots and archived events for nodes that replace their data |
-//! | `jobs` | Runs jobs on each node, and recovers those of a lost node |
+//! | `jobs` | The scheduler: chooses jobs, runs them on each node, and recovers those of a lost node |
 //! | `members` | Changes the members, and transfers leadership |
 //! | `group`, `options`, `status`, `error` | The interface, its settings and its errors |
 //! | `server`, `network` | Messages from other nodes, and those that openraft sends to them |
 //! | `failover` | Replaces a leader as soon as its process has died |
 //! | `disk`, `progress`, `link_probe` | Detect stalled disks, stalled commits, and links that drop large messages |
-//! | `job_leader` | The leader's choice of which node runs a job |
+//! | `job_leader` | Carries the scheduler's requests to the leader |
 //! | `barrier`, `read` | What a node checks before it answers a read from its own rows |
 //! | `propose`, `clock` | The path of a command from a client to the log of the leader, and the time of the cluster |
 //! | `store` | openraft's access to the Raft log, the state and the snapshots, and when old entries are deleted |

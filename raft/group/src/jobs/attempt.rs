@@ -10,13 +10,14 @@ use snakepit_machine::{
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::commands::{self, loss_reason, stop_job};
+use super::commands::{loss_reason, stop_job};
+use super::consensus::Consensus;
 use super::liveness::{Liveness, NOT_BEGUN};
 use super::load::{JobLoad, may_batch};
 use super::workers::{Attempt, Ending, ReadyJob, Reservation as _, Start, Stop, Workers};
+use crate::ProposeError;
 use crate::runtime::{self, Instant, planted};
 use crate::store::job_index::{Hold, open_job};
-use crate::{Group, ProposeError};
 
 /// The pause before a command is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -31,7 +32,7 @@ const BLOCKED_MS: u64 = 60_000;
 
 /// What the attempts of a node share.
 pub(super) struct Attempts<W> {
-    pub(super) group: Group,
+    pub(super) group: Consensus,
     pub(super) workers: Arc<W>,
     pub(super) liveness: Liveness,
     /// Cancelled when no more tools may begin.
@@ -90,9 +91,9 @@ impl<W: Workers> Attempts<W> {
         let timeout_ms = self.liveness.node_timeout.as_millis();
         rules.node_timeout_ms = u64::try_from(timeout_ms).unwrap_or(u64::MAX);
         let unique = runtime::new_uuid(self.group.now_ms()).to_string();
-        let call_id = attempt_id(self.group.local().id(), &unique);
+        let call_id = attempt_id(self.group.node, &unique);
         let lease_end = Instant::now() + self.liveness.lease();
-        let hold = self.group.inner.job_index.hold(call_id.clone(), lease_end);
+        let hold = self.group.index.hold(call_id.clone(), lease_end);
         let attempt = Attempt {
             job,
             call_id,
@@ -149,7 +150,7 @@ impl<W: Workers> Attempts<W> {
         reservation.free_slot();
         let body = stop_job(&attempt.job.row, &attempt.call_id, outcome, reason);
         while !hold.ended.is_cancelled() {
-            match commands::propose(&self.group, body.clone()).await {
+            match self.group.propose(body.clone()).await {
                 Ok(_) | Err(ProposeError::Stopping) => break,
                 Err(_) => runtime::sleep(RETRY_PAUSE).await,
             }
@@ -188,7 +189,7 @@ impl<W: Workers> Attempts<W> {
         };
         // If this fails, the job is suggested again.
         let body = stop_job(&job.row, "", outcome, reason);
-        if commands::propose(&self.group, body).await.is_err() {
+        if self.group.propose(body).await.is_err() {
             self.pause(reservation).await;
         }
         None
@@ -203,7 +204,7 @@ impl<W: Workers> Attempts<W> {
     ) -> Result<(), NotBegun> {
         planted!(RunBeforeClaim => if let Claim::Separate { next_ms } = claim {
             let (group, claim) = (self.group.clone(), separate_claim(attempt, next_ms));
-            runtime::spawn(async move { commands::propose(&group, claim).await });
+            runtime::spawn(async move { group.propose(claim).await });
             return Ok(());
         });
         let mut applied = self.group.applied_index();
@@ -233,7 +234,7 @@ impl<W: Workers> Attempts<W> {
         drop(demand);
         let job = &attempt.job;
         // The row was written a moment ago, so it is in memory.
-        let row = open_job(&*self.group.inner.store, &job.session_id, &job.name);
+        let row = open_job(&*self.group.store, &job.session_id, &job.name);
         let row = row.map_err(|_| NotBegun::Claimed)?;
         let row = row.filter(|row| row.attempt_id() == Some(&attempt.call_id));
         let was_new = job.is_new();
@@ -254,7 +255,7 @@ impl<W: Workers> Attempts<W> {
     async fn claim(&self, claim: Body, hold: &Hold) -> Result<u64, NotBegun> {
         let mut is_in_doubt = false;
         loop {
-            match commands::propose(&self.group, claim.clone()).await {
+            match self.group.propose(claim.clone()).await {
                 Ok(proposed) => match proposed.outcome {
                     Ok(_) => return Ok(proposed.index),
                     Err(rejection) => match rejection.kind {
@@ -336,7 +337,7 @@ impl<W: Workers> Attempts<W> {
             () = hold.lease_over(), if needs_lease => {
                 let cause = format!(
                     "node {} has reached no leader for {} ms, four fifths of jobs.node_timeout_ms",
-                    self.group.local().id(),
+                    self.group.node,
                     self.liveness.lease().as_millis()
                 );
                 tracing::warn!(job = row.id(), cause, "stopping a job");
@@ -375,7 +376,7 @@ impl<W: Workers> Attempts<W> {
     }
 
     fn interrupted(&self, attempt: &Attempt) -> Stopping {
-        let cause = format!("node {} has stopped", self.group.local().id());
+        let cause = format!("node {} has stopped", self.group.node);
         let reason = loss_reason(&cause, &attempt.rules, 0);
         (StopOutcome::Interrupted, reason)
     }

@@ -1,49 +1,14 @@
 //! What the runner and the sweeper propose.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use snakepit_machine::{
-    Body, Command, JOBS_STOPPED_MAX, JobRow, JobRules, Outcome, StopJobs, StopOutcome, StoppedJob,
+    Body, JOBS_STOPPED_MAX, JobRow, JobRules, StopJobs, StopOutcome, StoppedJob,
 };
 
-use crate::runtime::{self, Instant};
+use super::consensus::Consensus;
+use crate::runtime;
 use crate::store::job_index::{OpenAttempt, open_job};
-use crate::{Group, ProposeError, Proposed};
-
-/// How long a command waits for its answer before it is sent again.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Approximate size of a command without its texts, in bytes.
-const COMMAND_BYTES: usize = 256;
-
-/// The node itself sends these commands. With the call id of an attempt, they would be fenced.
-fn command(group: &Group, body: Body) -> Command {
-    Command::from_node(group.local().id(), body)
-}
-
-pub(super) async fn propose(group: &Group, body: Body) -> Result<Proposed, ProposeError> {
-    let deadline = Instant::now() + ANSWER_TIMEOUT;
-    group.propose(command(group, body), deadline).await
-}
-
-/// Propose commands in one entry. Without an answer, this returns no outcomes, and the caller tries again later.
-pub(super) async fn propose_all(group: &Group, bodies: Vec<Body>) -> Vec<Outcome> {
-    if bodies.is_empty() {
-        return Vec::new();
-    }
-    let bytes = bodies.iter().map(|body| COMMAND_BYTES + body.size_bytes());
-    let (bytes, deadline) = (bytes.sum(), Instant::now() + ANSWER_TIMEOUT);
-    let commands = bodies.into_iter().map(|body| command(group, body));
-    let intake = &group.inner.intake;
-    let Ok((result, _)) = intake.enqueue_until(commands.collect(), bytes, false, Some(deadline))
-    else {
-        return Vec::new();
-    };
-    match runtime::timeout_at(deadline, result).await {
-        Ok(Ok(Ok((_, outcomes)))) => outcomes,
-        _ => Vec::new(),
-    }
-}
 
 /// Stop one job. With a `call_id`, this has an effect only while that attempt runs.
 pub(super) fn stop_job(job: &JobRow, call_id: &str, outcome: StopOutcome, reason: String) -> Body {
@@ -78,11 +43,11 @@ pub(super) fn loss_reason(cause: &str, rules: &JobRules, earlier_losses: u32) ->
 }
 
 /// Propose that attempts are lost, in `term` or with 0 in any. The caller repeats this while their rows exist.
-pub(super) async fn lose(group: &Group, attempts: Vec<(OpenAttempt, String)>, term: u64) {
+pub(super) async fn lose(group: &Consensus, attempts: Vec<(OpenAttempt, String)>, term: u64) {
     if attempts.is_empty() {
         return;
     }
-    let store = group.inner.store.clone();
+    let store = group.store.clone();
     let sorted = runtime::blocking(move || {
         let mut sorted: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (OpenAttempt { call_id, row }, cause) in attempts {
@@ -113,5 +78,5 @@ pub(super) async fn lose(group: &Group, attempts: Vec<(OpenAttempt, String)>, te
             })
         }));
     }
-    propose_all(group, bodies).await;
+    group.propose_all(bodies).await;
 }

@@ -67,15 +67,15 @@ impl<W: Workers> Attempts<W> {
         job: &SubmitJob,
         may_overtake: impl Fn(&str, &str) -> bool,
     ) -> Option<(PoolOffer, ToolOffer)> {
-        let (inner, index) = (&self.group.inner, &self.group.inner.job_index);
-        let mut others = inner.leadership.members();
-        others.retain(|node| *node != inner.leadership.local);
+        let (group, index) = (&self.group, &self.group.index);
+        let mut others = group.leadership.members();
+        others.retain(|node| *node != group.node);
         let is_busier = index.is_busier_than_any(&others);
         if index.has_ready_jobs_of(&job.tool)
             || (is_busier && !index.has_ready_jobs())
             || self.closing.is_cancelled()
             || !self.group.takes_jobs()
-            || inner.store.applied().ok()?.machine_version < EAGER_STARTS_SINCE
+            || group.store.applied().ok()?.machine_version < EAGER_STARTS_SINCE
         {
             return None;
         }

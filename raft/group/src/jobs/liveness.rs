@@ -14,8 +14,8 @@ use std::time::Duration;
 use snakepit_machine::{Body, StopJobs, StopOutcome, StoppedJob, attempt_id};
 
 use super::commands;
+use super::consensus::Consensus;
 use super::sweeper::SWEEP_MAX;
-use crate::Group;
 use crate::runtime::{self, Instant, lock, planted};
 use crate::store::job_index::OpenAttempt;
 
@@ -30,7 +30,7 @@ pub(super) const NOT_BEGUN: &str = "the tool has not begun";
 
 /// The times and the duties that follow from the node's timeout.
 pub(super) struct Liveness {
-    group: Group,
+    group: Consensus,
     pub(super) node_timeout: Duration,
     /// Of the call ids of this node.
     prefix: String,
@@ -39,9 +39,9 @@ pub(super) struct Liveness {
 }
 
 impl Liveness {
-    pub(super) fn new(group: Group, node_timeout: Duration) -> Self {
+    pub(super) fn new(group: Consensus, node_timeout: Duration) -> Self {
         Self {
-            prefix: attempt_id(group.local().id(), ""),
+            prefix: attempt_id(group.node, ""),
             group,
             node_timeout,
             doubtful: Mutex::default(),
@@ -71,7 +71,7 @@ impl Liveness {
     }
 
     async fn keep_alive(&self) {
-        let (index, leader) = (&self.group.inner.job_index, &self.group.inner.job_leader);
+        let (index, leader) = (&self.group.index, &self.group.leader);
         loop {
             index.until_attempt(&self.prefix).await;
             let mut sent = Instant::now();
@@ -94,14 +94,16 @@ impl Liveness {
     /// The leader would never give up these attempts, because it hears from their node.
     async fn end_orphans(&self) {
         planted!(ForgetAttemptsAfterRestart => return);
-        let (group, index) = (&self.group, &self.group.inner.job_index);
-        let cause = format!("node {} has restarted", group.local().id());
+        let (group, index) = (&self.group, &self.group.index);
+        let cause = format!("node {} has restarted", group.node);
         loop {
             index.until_attempt(&self.prefix).await;
             let orphans = index.orphans(&self.prefix).into_iter().take(SWEEP_MAX);
             let (unbegun, lost): (Vec<_>, Vec<_>) =
                 orphans.partition(|attempt| lock(&self.doubtful).contains(&attempt.call_id));
-            commands::propose_all(group, unbegun.into_iter().map(give_back).collect()).await;
+            group
+                .propose_all(unbegun.into_iter().map(give_back).collect())
+                .await;
             let lost = lost.into_iter().map(|attempt| (attempt, cause.clone()));
             commands::lose(group, lost.collect(), 0).await;
             runtime::sleep(self.interval()).await;

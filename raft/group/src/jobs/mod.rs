@@ -1,6 +1,6 @@
 //! Starts jobs, and finds those whose node is lost.
 //!
-//! The leader only suggests jobs (`job_leader`), a node claims them, and the state machine decides. So a wrong or old suggestion costs
+//! The leader only suggests jobs, a node claims them, and the state machine decides. So a wrong or old suggestion costs
 //! time, but never safety.
 //!
 //! | Module | Runs on | Content |
@@ -15,11 +15,15 @@
 
 mod attempt;
 mod commands;
+mod consensus;
 mod eager;
+mod finder;
 mod liveness;
 mod load;
 mod pacer;
+mod queues;
 mod requests;
+mod rotation;
 pub(crate) mod runner;
 mod sweeper;
 pub(crate) mod workers;

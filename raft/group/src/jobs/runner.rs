@@ -10,28 +10,29 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use snakepit_machine::{Command, JobPlace, JobRow, Rate, Row, RowKey};
 use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, Suggestion};
 use snakepit_storage::StateStorage;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::attempt::{Attempts, Claim};
-use super::eager;
+use super::consensus::Consensus;
 use super::liveness::Liveness;
 use super::load::{JobLoad, PoolLoad};
 use super::pacer::room_for_streams;
 use super::requests::{RequestKey, Requests};
 use super::workers::{PoolOffer, ReadyJob, ToolOffer, Workers};
-use crate::job_leader::{SLOT_SHARES, finder};
+use super::{eager, finder, sweeper};
+use crate::Group;
+use crate::job_leader::{SLOT_SHARES, WAIT_MAX, Waiting};
 use crate::propose::eager_claim::ClaimReply;
 use crate::runtime::{self, Instant, lock};
 use crate::store::job_index::open_job;
-use crate::{Consistency, Group};
 
 /// Time between two looks at the pools, while there are jobs.
 const OFFERS_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the runner still asks for jobs after the last one. A follower that sleeps learns of a job later than the leader.
 const AWAKE_TIME: Duration = Duration::from_secs(5);
 /// Maximum time to get jobs from the leader, and then to apply their rows.
-const FIND_TIMEOUT: Duration = finder::WAIT_MAX.saturating_mul(2);
+const FIND_TIMEOUT: Duration = WAIT_MAX.saturating_mul(2);
 /// The pause after a request for jobs has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a node that stops tries to write the ends of its attempts.
@@ -68,6 +69,14 @@ impl Runner {
 }
 
 impl Group {
+    /// Start the tasks that work while this node leads, even if it runs no jobs itself.
+    pub(crate) fn lead_jobs(&self, requests: mpsc::Receiver<Waiting>) {
+        let (group, stop) = (Consensus::of(self), self.inner.stop.clone());
+        let finder = finder::serve(group.clone(), requests);
+        runtime::spawn(stop.clone().run_until_cancelled_owned(finder));
+        runtime::spawn(stop.run_until_cancelled_owned(sweeper::run(group)));
+    }
+
     /// Whether a tool, or with `None` any tool, has ready jobs in the entries that this node has applied.
     pub fn has_ready_jobs(&self, tool: Option<&str>) -> bool {
         let index = &self.inner.job_index;
@@ -86,9 +95,9 @@ impl Group {
         };
         let search = Arc::new(Search {
             attempts: Attempts {
-                group: self.clone(),
+                group: Consensus::of(self),
                 workers,
-                liveness: Liveness::new(self.clone(), node_timeout),
+                liveness: Liveness::new(Consensus::of(self), node_timeout),
                 closing: runner.closing.clone(),
                 interrupt: runner.interrupt.clone(),
             },
@@ -127,11 +136,11 @@ type Pools = BTreeMap<String, (watch::Sender<PoolOffer>, DropGuard)>;
 
 impl<W: Workers> Search<W> {
     async fn follow_pools(self: Arc<Self>) {
-        let inner = &self.attempts.group.inner;
-        let (mut changes, mut pools) = (inner.job_index.changes(), Pools::new());
+        let group = &self.attempts.group;
+        let (mut changes, mut pools) = (group.index.changes(), Pools::new());
         loop {
             changes.mark_unchanged();
-            if !inner.job_index.has_ready_jobs() {
+            if !group.index.has_ready_jobs() {
                 self.is_awake.send_replace(false);
                 // The index outlives this task.
                 let _ = changes.changed().await;
@@ -196,7 +205,7 @@ impl<W: Workers> Search<W> {
 
     /// Keep a pool busy.
     async fn fill(self: Arc<Self>, mut offer: watch::Receiver<PoolOffer>) {
-        let (node, mut is_awake) = (self.attempts.group.local().id(), self.is_awake.subscribe());
+        let (node, mut is_awake) = (self.attempts.group.node, self.is_awake.subscribe());
         let pool = offer.borrow().name.clone();
         let load = self.load_of(&pool);
         let (mut requests, mut pending) = (Requests::default(), FuturesUnordered::new());
@@ -244,10 +253,10 @@ impl<W: Workers> Search<W> {
     }
 
     fn ready_count(&self, tool: &str) -> u64 {
-        let inner = &self.attempts.group.inner;
+        let group = &self.attempts.group;
         // The row changes with every job, so it is in memory.
-        let read = || inner.store.row(&RowKey::ToolJobs(tool.to_owned()));
-        match inner.job_index.has_ready_jobs_of(tool).then(read) {
+        let read = || group.store.row(&RowKey::ToolJobs(tool.to_owned()));
+        match group.index.has_ready_jobs_of(tool).then(read) {
             Some(Ok(Some(Row::ToolJobs(jobs)))) => jobs.ready,
             _ => 0,
         }
@@ -260,7 +269,7 @@ impl<W: Workers> Search<W> {
         request: FindJobsRequest,
         mut offer: watch::Receiver<PoolOffer>,
     ) -> RequestKey {
-        let leader = &self.attempts.group.inner.job_leader;
+        let leader = &self.attempts.group.leader;
         let found = tokio::select! {
             biased;
             found = runtime::timeout(FIND_TIMEOUT, leader.find_jobs(request.clone())) => found,
@@ -292,14 +301,13 @@ impl<W: Workers> Search<W> {
         reached.await.ok()?.ok()?;
         let jobs: Arc<[Suggestion]> = found.jobs.into();
         let read = || {
-            let (store, jobs) = (group.inner.store.clone(), jobs.clone());
+            let (store, jobs) = (group.store.clone(), jobs.clone());
             runtime::blocking(move || read_ready(&*store, &jobs))
         };
         let mut rows = read().await;
         // The leader may have seen the rows of an entry before it has counted that entry as applied.
         if rows.as_ref().is_ok_and(|rows| rows.len() < jobs.len()) {
-            let barrier = group.barrier(Consistency::Linearizable, deadline);
-            barrier.await.ok()?;
+            group.catch_up(deadline).await.ok()?;
             rows = read().await;
         }
         let report = |error: &io::Error| tracing::error!(%error, "the rows of jobs cannot be read");
@@ -312,7 +320,7 @@ impl<W: Workers> Search<W> {
         let (attempt, hold, reservation) =
             self.attempts.reserve_for_submit(command, may_overtake)?;
         let permit = self.permits.clone().try_acquire_owned().ok()?;
-        let claim = Command::from_node(self.attempts.group.local().id(), eager::claim(&attempt));
+        let claim = Command::from_node(self.attempts.group.node, eager::claim(&attempt));
         let job = &attempt.job;
         let load = JobLoad::new(self.load_of(&job.pool), job.row.tool.clone(), SLOT_SHARES);
         let (reply, outcome) = oneshot::channel();

@@ -9,7 +9,7 @@ use snakepit_machine::{Answer, Body, WakeJob};
 use snakepit_storage::StateStorage;
 
 use super::commands;
-use crate::Group;
+use super::consensus::Consensus;
 use crate::peers::leadership::Leadership;
 use crate::runtime::{self, StateBackend, planted};
 use crate::store::job_index::{OpenAttempt, Place};
@@ -18,12 +18,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of timers, and of attempts, in one log entry.
 pub(super) const SWEEP_MAX: usize = 512;
 
-impl Group {
-    /// Run until the group stops.
-    pub(crate) async fn sweep_jobs(self) {
-        let both = futures_util::future::join(wake_jobs(&self), give_up_attempts(&self));
-        self.inner.stop.run_until_cancelled(both).await;
-    }
+/// Run until the future is dropped.
+pub(super) async fn run(group: Consensus) {
+    futures_util::future::join(wake_jobs(&group), give_up_attempts(&group)).await;
 }
 
 async fn until_leader(leadership: &mut Leadership) {
@@ -32,29 +29,23 @@ async fn until_leader(leadership: &mut Leadership) {
     }
 }
 
-/// The term in which this node leads, if a majority responds to it.
-fn term_with_majority(group: &Group) -> Option<u64> {
-    let term = group.inner.leadership.own_term_if(|_, _| true)?;
-    (group.spare_voters() >= 0).then_some(term)
-}
-
-async fn wake_jobs(group: &Group) {
-    let mut leadership = group.inner.leadership.clone();
+async fn wake_jobs(group: &Consensus) {
+    let mut leadership = group.leadership.clone();
     loop {
         until_leader(&mut leadership).await;
-        group.inner.job_index.until_timers().await;
+        group.index.until_timers().await;
         runtime::sleep(SWEEP_INTERVAL).await;
-        while term_with_majority(group).is_some() && wake_due_jobs(group).await {}
+        while group.term_with_majority().is_some() && wake_due_jobs(group).await {}
     }
 }
 
 /// Returns whether more jobs may be due.
-async fn wake_due_jobs(group: &Group) -> bool {
-    let (index, now_ms) = (&group.inner.job_index, group.now_ms());
+async fn wake_due_jobs(group: &Consensus) -> bool {
+    let (index, now_ms) = (&group.index, group.now_ms());
     let Some(from) = index.take_timers(now_ms) else {
         return false;
     };
-    let (store, start) = (group.inner.store.clone(), from.clone());
+    let (store, start) = (group.store.clone(), from.clone());
     let mut timers = match runtime::blocking(move || first_timers(&store, &start, now_ms)).await {
         Ok(timers) => timers,
         Err(error) => {
@@ -69,7 +60,9 @@ async fn wake_due_jobs(group: &Group) -> bool {
     }
     timers.retain(|(time_ms, ..)| *time_ms <= now_ms);
     let wake = |(_, session_id, name): Place| Body::WakeJob(WakeJob { session_id, name });
-    let outcomes = commands::propose_all(group, timers.into_iter().map(wake).collect()).await;
+    let outcomes = group
+        .propose_all(timers.into_iter().map(wake).collect())
+        .await;
     outcomes.len() == SWEEP_MAX && outcomes.contains(&Ok(Answer::Done { existed: true }))
 }
 
@@ -81,18 +74,18 @@ fn first_timers(store: &StateBackend, from: &Place, now_ms: u64) -> io::Result<V
     }
 }
 
-async fn give_up_attempts(group: &Group) {
-    let (index, mut leadership) = (&group.inner.job_index, group.inner.leadership.clone());
+async fn give_up_attempts(group: &Consensus) {
+    let (index, mut leadership) = (&group.index, group.leadership.clone());
     let mut silence = Silence::default();
     loop {
         until_leader(&mut leadership).await;
         index.until_attempt("").await;
         runtime::sleep(SWEEP_INTERVAL).await;
-        let mut term = term_with_majority(group);
+        let mut term = group.term_with_majority();
         planted!(GiveUpInOldTerm => term = Some(0));
         let Some(term) = term else { continue };
         let attempts = index.attempts();
-        let lost = silence.sweep(term, attempts, &group.inner.job_leader.take_heard());
+        let lost = silence.sweep(term, attempts, &group.leader.take_heard());
         let nodes: BTreeSet<u64> = lost.iter().map(|attempt| attempt.row.node).collect();
         if !lost.is_empty() {
             tracing::warn!(

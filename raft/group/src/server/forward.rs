@@ -111,7 +111,7 @@ impl forward_server::Forward for ForwardService {
         &self,
         request: Request<peer::FindJobsRequest>,
     ) -> Result<Response<peer::FindJobsResponse>, Status> {
-        let found = self.jobs.finder.find(request.into_inner()).await;
+        let found = self.jobs.find_here(request.into_inner()).await;
         let found = found.ok_or_else(|| Status::unavailable("this node suggests no jobs now"))?;
         if !found.jobs.is_empty() {
             self.channels.await_commit(found.index);

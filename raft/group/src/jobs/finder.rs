@@ -1,71 +1,18 @@
 //! Answers requests for jobs while this node is the leader. A request waits until there are jobs for it.
 
 use std::io;
-use std::sync::Arc;
-use std::time::Duration;
 
-use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse};
+use snakepit_proto::peer::FindJobsResponse;
 use snakepit_storage::StateStorage;
-use tokio::sync::{mpsc, oneshot};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::mpsc;
 
-use super::SLOT_SHARES;
+use super::consensus::Consensus;
 use super::queues::Queues;
-use crate::clock::ClusterClock;
-use crate::peers::leadership::Leadership;
+use crate::job_leader::{REQUESTS_MAX, SLOT_SHARES, Waiting};
 use crate::runtime::{self, Instant, StateBackend};
-use crate::store::job_index::JobIndex;
 
-/// Time after which a request is answered without jobs. Its sender may be gone, and must not get jobs for long.
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of waiting requests. Each pool of each node has one.
-const REQUESTS_MAX: usize = 4_096;
-
-struct Waiting {
-    request: FindJobsRequest,
-    deadline: Instant,
-    reply: oneshot::Sender<FindJobsResponse>,
-}
-
-/// Suggests jobs; cheap to clone.
-#[derive(Clone)]
-pub(crate) struct Finder(mpsc::Sender<Waiting>);
-
-impl Finder {
-    pub(crate) fn start(
-        store: Arc<StateBackend>,
-        index: Arc<JobIndex>,
-        leadership: Leadership,
-        clock: Arc<ClusterClock>,
-        stop: CancellationToken,
-    ) -> Self {
-        let (sender, requests) = mpsc::channel(REQUESTS_MAX);
-        runtime::spawn(
-            stop.run_until_cancelled_owned(serve(store, index, leadership, clock, requests)),
-        );
-        Self(sender)
-    }
-
-    /// Wait for jobs. Returns `None` if this node does not lead, or cannot search now.
-    pub(crate) async fn find(&self, request: FindJobsRequest) -> Option<FindJobsResponse> {
-        let (reply, response) = oneshot::channel();
-        let waiting = Waiting {
-            request,
-            deadline: Instant::now() + WAIT_MAX,
-            reply,
-        };
-        self.0.try_send(waiting).ok()?;
-        response.await.ok()
-    }
-}
-
-async fn serve(
-    store: Arc<StateBackend>,
-    index: Arc<JobIndex>,
-    mut leadership: Leadership,
-    clock: Arc<ClusterClock>,
-    mut requests: mpsc::Receiver<Waiting>,
-) {
+pub(super) async fn serve(group: Consensus, mut requests: mpsc::Receiver<Waiting>) {
+    let (index, mut leadership) = (&group.index, group.leadership.clone());
     let mut changes = index.changes();
     // `None` until a node asks this leader.
     let mut known: Option<Queues> = None;
@@ -108,8 +55,8 @@ async fn serve(
             known = is_leader.then_some(queues);
             continue;
         }
-        let (store, asked) = (store.clone(), std::mem::take(&mut waiting));
-        let now_ms = clock.now_ms();
+        let (store, asked) = (group.store.clone(), std::mem::take(&mut waiting));
+        let now_ms = group.now_ms();
         let answered = runtime::blocking(move || {
             let left = answer(&store, &mut queues, asked, now, now_ms)?;
             Ok((queues, left))

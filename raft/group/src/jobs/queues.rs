@@ -10,8 +10,8 @@ use snakepit_machine::{JobQueue, PaceRow, Rate, Row, RowKey};
 use snakepit_proto::peer::{FindJobsRequest, Suggestion};
 use snakepit_storage::StateStorage;
 
-use super::SLOT_SHARES;
 use super::rotation::Rotation;
+use crate::job_leader::SLOT_SHARES;
 use crate::runtime::Instant;
 use crate::store::job_index::Place;
 

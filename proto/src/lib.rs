@@ -42,6 +42,7 @@ pub use snakepit::worker::v1 as worker;
 /// The stored form of events.
 pub use snakepit_machine::stored;
 
+pub mod capacity;
 #[cfg(feature = "grpc")]
 pub mod codec;
 pub mod events;

@@ -138,7 +138,7 @@ def _simulations() -> list[Stage]:
     """These run one at a time, and start early enough to use the cores that packaging leaves idle."""
     runs = {
         "simulation": ["--seeds", _SIMULATION_SEEDS],
-        "scheduling": ["--scheduling", "--seeds", "9"],
+        "scheduling": ["--scheduling", "--seeds", "12"],
         "schedules": ["--cron", "--seeds", "10"],
         "known bugs": ["--seeds", "300", "--bugs", "--passed", _SIMULATION_SEEDS],
     }

@@ -1,6 +1,5 @@
 //! What a call has in addition if it is an attempt of a job.
 
-use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -14,8 +13,6 @@ use tokio::sync::SetOnce;
 const PROGRESS_BYTES_MAX: usize = 64 << 10;
 /// How long to wait for the report of a timeout. A worker that is stuck in native code or is older sends none.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
-/// The capacity of one slot, in the unit of `FindJobsRequest`.
-pub(crate) const SLOT_SHARES: u32 = 32;
 
 /// What the pool must know to schedule a job.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,21 +34,6 @@ impl JobTerms {
     pub(crate) fn allow_prefetch(&self) -> bool {
         self.is_repeatable && !self.is_exclusive && self.timeout >= JobAttempt::TINY_TIMEOUT
     }
-}
-
-/// How many more jobs a pool can take.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JobCapacity {
-    /// The free capacity. A slot has 32 shares.
-    pub shares: u32,
-    /// The shares of one job, for tools whose jobs need less than a slot.
-    pub quick_tools: BTreeMap<String, u32>,
-    /// The free capacity for each tool that must leave a part of it to others.
-    pub large_tools: BTreeMap<String, u32>,
-    /// The shares that a tool's backlog may always hold. None if backlogs aren't paced.
-    pub pacing_floor: Option<u32>,
-    /// How long jobs have recently waited inside the workers.
-    pub worker_lag: Duration,
 }
 
 /// What the rest of the cluster wants from the pools of this node.

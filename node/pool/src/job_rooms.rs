@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use snakepit_proto::capacity::JobCapacity;
 use snakepit_proto::worker;
 use tokio::sync::oneshot;
 
 use crate::call::ToolCall;
-use crate::job::{Demand, JobAttempt, JobCapacity, JobTerms};
+use crate::job::{Demand, JobAttempt, JobTerms};
 use crate::pool::Pool;
 use crate::pools::Pools;
 use crate::settings::Affinity;
@@ -38,7 +39,7 @@ impl Reservation {
     pub fn free_slot(&self) {
         let id = &self.job.description.id;
         self.pool
-            .update(|state| state.free_slot(self.key, id, &self.tool, Instant::now()));
+            .update(|state| state.free_slot(self.key, id, Instant::now()));
     }
 
     /// Ask the attempt in this reservation to finish early, until the pool's grace period is over. Returns that period.

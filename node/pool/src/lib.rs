@@ -65,7 +65,7 @@ pub use catalog::{KnownTool, Provider, StartingPool};
 pub use check_worker::CheckWorker;
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};
-pub use job::{Demand, ItemSink, JobAttempt, JobCapacity, JobTerms};
+pub use job::{Demand, ItemSink, JobAttempt, JobTerms};
 pub use job_rooms::{JobRoom, Reservation};
 pub use offer::OfferEndpoint;
 pub use pool::standby::{Standby, StartFailure, Supply};

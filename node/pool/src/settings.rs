@@ -18,8 +18,6 @@ pub const CREDITS_MAX: u32 = 65_536;
 pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// Reserved in a worker's message for the fields around the request.
 const MESSAGE_OVERHEAD_BYTES: usize = 1024;
-/// A backlog leaves one in this many slots free.
-const BACKLOG_RESERVE_RATIO: u32 = 20;
 /// Maximum of most durations.
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// How long running calls and jobs may continue when their node stops, unless their pool sets `drain_timeout_ms`.
@@ -423,11 +421,11 @@ impl PoolSettings {
         }
     }
 
-    /// How many of these slots one tool's jobs must leave to other work, besides `slots_for_calls`.
+    /// How many of these slots a backlog must leave to other work, besides `slots_for_calls`.
     pub fn backlog_reserve(&self, slots: u32) -> u32 {
         match self.slots_for_calls.0 {
             Some(_) => 0,
-            None => slots / BACKLOG_RESERVE_RATIO,
+            None => slots / snakepit_proto::capacity::BACKLOG_RESERVE_RATIO,
         }
     }
 

@@ -78,7 +78,7 @@ def test_jobs_can_have_all_slots(client: Client, gate: Gate) -> None:
         assert all(job.result(WAIT_S) for job in jobs)
 
 
-def test_a_backlog_fills_a_large_pool_but_leaves_room_for_other_tools(client: Client, gate: Gate) -> None:
+def test_a_backlog_fills_a_large_pool_but_leaves_room_for_others(node, client: Client, gate: Gate) -> None:
     with pool(client, "large", slots=40, concurrency="thread"):
         wait_for_workers(client, "large", 1)
         session = client.create_session("backlog")
@@ -90,6 +90,10 @@ def test_a_backlog_fills_a_large_pool_but_leaves_room_for_other_tools(client: Cl
         assert session.submit("count", pool="large").result(WAIT_S) == 1
         assert states(batch).count("running") == 37
         assert "a backlog leaves to other work" in batch[-1].status().reason
+        wait_until(lambda: metric(node, "snakepit_jobs_delayed", 'tool="hold",reason="reserve"') == 113)
+        other = session.with_options(principal="bob").submit("hold", pool="large", gate=gate.path)
+        wait_for_busy(client, "large", 38)
+        assert states([other]) == ["running"]
         gate.open()
         assert all(job.result(WAIT_S) for job in batch)
 
@@ -218,6 +222,7 @@ def test_a_job_without_a_worker_shows_as_the_alert_expects(node: LocalCluster, c
     job = client.submit("missing", pool="nowhere")
     wait_until(lambda: metric(node, "snakepit_jobs", 'tool="missing",state="ready"') == 1)
     assert metric(node, "snakepit_jobs", 'tool="missing"') == 1
+    wait_until(lambda: metric(node, "snakepit_jobs_delayed", 'tool="missing",reason="no_worker"') == 1)
     assert "there is no pool nowhere" in job.status().reason
     assert job.cancel()
 

@@ -74,9 +74,6 @@ pub struct Stores {
     pub state: Arc<StateStore>,
 }
 
-/// Returns until when a command with this deadline waits for its batch, if it belongs to a congested backlog; see `jobs::pacer`.
-type BatchTime = Box<dyn Fn(&Command, Instant) -> Option<Instant> + Send + Sync>;
-
 pub(crate) struct Inner {
     local: LocalNode,
     pub(crate) raft: Raft,
@@ -89,8 +86,6 @@ pub(crate) struct Inner {
     pub(crate) job_leader: JobLeader,
     /// Set when the job runner starts.
     pub(crate) claimant: OnceLock<Claimant>,
-    /// Set at the same time.
-    pub(crate) batch_time: OnceLock<BatchTime>,
     pub(crate) channels: Arc<Channels>,
     state: State<StateBackend>,
     pub(crate) trust: SharedTrust,
@@ -273,7 +268,7 @@ impl Group {
                 job_index,
                 job_leader,
                 claimant: OnceLock::new(),
-                batch_time: OnceLock::new(),
+
                 channels,
                 state,
                 trust,
@@ -438,12 +433,6 @@ impl Group {
             commit.seen.clear();
         });
         planted!(NoFence => command.origin.call_id = command.origin.call_id.replacen("job:", "Job:", 1));
-        if !command.origin.call_id.is_empty()
-            && let Some(batch_time) = self.inner.batch_time.get()
-            && let Some(time) = batch_time(&command, deadline)
-        {
-            runtime::sleep_until(time).await;
-        }
         let bytes = command.body.size_bytes();
         let claimant = self.inner.claimant.get();
         let (claim, claim_reply) = claimant.and_then(|claim| claim(&command)).unzip();

@@ -13,8 +13,6 @@ use crate::propose::forward::Forwarder;
 use crate::read::Barrier;
 use crate::runtime::{Instant, lock};
 
-/// The room of one slot. A job takes all of it, unless it is quick: then it takes one share for each millisecond.
-pub(crate) const SLOT_SHARES: u32 = 32;
 /// Time after which a request is answered without jobs. Its sender may be gone, and must not get jobs for long.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of waiting requests. Each pool of each node has one.

@@ -51,10 +51,10 @@ pub use clock::{CLOCKS_AGREE_MS, Clocks, SystemClocks, wall_clock_ms};
 pub use copies::{CopiesService, CopyClient, CopyError, TreeHead, copies};
 pub use error::{ProposeError, Proposed, ReadError, StartError, TransferError};
 pub use group::{Group, Stores};
+pub use jobs::admission::{PoolState, ToolState, WaitReason, admit};
 pub use jobs::runner::Runner;
 pub use jobs::workers::{
-    Attempt, Capacity, Ending, Pacing, PoolOffer, ReadyJob, Reservation, Start, Stop, ToolOffer,
-    Workers,
+    Attempt, Ending, PoolOffer, ReadyJob, Reservation, Start, Stop, ToolOffer, Workers,
 };
 pub use members::admission::Newcomer;
 pub use members::inquiry::{Dismissal, MovedCopy, moved_copy};
@@ -68,6 +68,7 @@ pub use read::Barrier;
 pub use read::applied::{AppliedIndex, ApplyDemandGuard, Stopped};
 pub use runtime::Instant;
 pub use status::{GroupStatus, MemberStatus, Role};
+pub use store::job_usage::Held;
 pub use store::job_watch::JobWatch;
 pub use store::log::RaftLog;
 pub use store::state::State;

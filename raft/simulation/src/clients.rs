@@ -56,6 +56,16 @@ pub async fn propose(
     request_id: &str,
     body: Body,
 ) -> Option<Result<Answer, String>> {
+    propose_as(world, "", request_id, body).await
+}
+
+/// Like [`propose`], on behalf of a principal.
+pub async fn propose_as(
+    world: &World,
+    principal: &str,
+    request_id: &str,
+    body: Body,
+) -> Option<Result<Answer, String>> {
     let mut is_repeat = false;
     for _ in 0..200 {
         let nodes = world.running_ids();
@@ -72,6 +82,7 @@ pub async fn propose(
             origin,
             body: body.clone(),
         };
+        principal.clone_into(&mut command.origin.principal.name);
         let (state, true_ms) = world
             .machines()
             .get(node)

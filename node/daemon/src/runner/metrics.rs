@@ -11,8 +11,11 @@ use tokio::time::MissedTickBehavior;
 
 use super::JobExecutor;
 use crate::locks::Locked as _;
+use crate::tools::placement::candidates;
 
 const OPEN_JOBS_METRIC: &str = "snakepit_jobs";
+const DELAYED_JOBS_METRIC: &str = "snakepit_jobs_delayed";
+const NO_WORKER_LABEL: &str = "no_worker";
 const FINISHED_JOBS_METRIC: &str = "snakepit_jobs_ended_total";
 const WAIT_TIME_METRIC: &str = "snakepit_job_wait_seconds";
 /// Callers can submit jobs for tools that don't exist, so the number of labels must be capped.
@@ -53,7 +56,43 @@ impl ToolLabels {
     }
 }
 
+/// The number of ready jobs by tool and reason, including the series that have returned to zero.
+type Delayed = BTreeMap<(String, &'static str), u64>;
+
 impl JobExecutor {
+    /// Ready jobs are counted by tool. If several pools offer it, they presumably wait for the one that is fullest.
+    async fn delay_reason(&self, tool: &str) -> Option<&'static str> {
+        let loads = candidates(&*self.catalog, tool, "").into_iter();
+        let pools: BTreeSet<_> = loads.filter(|it| it.slots > 0).map(|it| it.pool).collect();
+        if pools.is_empty() {
+            return Some(NO_WORKER_LABEL);
+        }
+        let mut reasons = Vec::new();
+        for pool in pools {
+            let (_, verdict) = self.catalog.admission(tool, &pool).await.ok()??;
+            reasons.extend(verdict.err());
+        }
+        reasons.into_iter().min().map(|reason| reason.name())
+    }
+
+    async fn set_delayed_gauges(
+        &self,
+        tools: &[(String, ToolJobsRow)],
+        labels: &mut ToolLabels,
+        delayed: &mut Delayed,
+    ) {
+        delayed.values_mut().for_each(|count| *count = 0);
+        for (tool, jobs) in tools.iter().filter(|it| it.1.ready > 0).take(TOOLS_MAX) {
+            if let Some(reason) = self.delay_reason(tool).await {
+                *delayed.entry((labels.label_for(tool), reason)).or_default() += jobs.ready;
+            }
+        }
+        for ((tool, reason), count) in delayed {
+            metrics::gauge!(DELAYED_JOBS_METRIC, "tool" => tool.clone(), "reason" => *reason)
+                .set(*count as f64);
+        }
+    }
+
     /// Periodically updates the metrics and `wanted_tools`.
     pub(super) async fn run_metrics(self: Arc<Self>) {
         let replica = &self.replica;
@@ -61,6 +100,7 @@ impl JobExecutor {
         labels.label_for(OTHER_LABEL);
         drop(metrics::histogram!(WAIT_TIME_METRIC));
         let mut counted_position = None;
+        let mut delayed = Delayed::from([((OTHER_LABEL.to_owned(), NO_WORKER_LABEL), 0)]);
         let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -69,7 +109,8 @@ impl JobExecutor {
             for ((tool, outcome), count) in replica.state.take_job_ends() {
                 count_finished_jobs(labels.label_for(&tool), outcome, count);
             }
-            if position == counted_position {
+            // Workers come and go without an event.
+            if position == counted_position && !replica.group.has_ready_jobs(None) {
                 continue;
             }
             match replica
@@ -81,6 +122,8 @@ impl JobExecutor {
                     for (tool, jobs) in labels.totals(&tools) {
                         set_open_job_gauges(&tool, jobs);
                     }
+                    self.set_delayed_gauges(&tools, &mut labels, &mut delayed)
+                        .await;
                     let ready = tools.into_iter().filter(|(_, jobs)| jobs.ready > 0);
                     let wanted = ready.map(|(tool, _)| tool).chain(labels.0.iter().cloned());
                     *self.wanted_tools.locked() = wanted.collect();

@@ -37,9 +37,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use snakepit_pool::{Pools, Provider};
-use snakepit_raft::{
-    Attempt, Capacity, Ending, Pacing, PoolOffer, ReadyJob, Runner, Start, Stop, Workers,
-};
+use snakepit_proto::capacity::JobCapacity;
+use snakepit_raft::{Attempt, Ending, PoolOffer, ReadyJob, Runner, Start, Stop, Workers};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -122,17 +121,8 @@ impl Workers for JobExecutor {
         self.pool_offers()
     }
 
-    async fn capacity(&self, pool: &str) -> Capacity {
-        let capacity = self.pools.job_capacity(pool).await;
-        Capacity {
-            shares: capacity.shares,
-            quick_tools: capacity.quick_tools,
-            large_tools: capacity.large_tools,
-            pacing: capacity.pacing_floor.map(|floor| Pacing {
-                floor,
-                worker_lag: capacity.worker_lag,
-            }),
-        }
+    async fn capacity(&self, pool: &str) -> JobCapacity {
+        self.pools.job_capacity(pool).await
     }
 
     fn has_free_slot(&self, pool: &str) -> bool {

@@ -4,6 +4,7 @@
 //! A job can be submitted before its tool exists. It is then provisionally serial, because running serial jobs
 //! concurrently could not be undone. `runner::provisional_serial` lifts this once the tool is known.
 
+use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
@@ -16,6 +17,7 @@ use snakepit_machine::{
 use snakepit_pool::{Affinity, CallError, Load, Provider};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::session::{Job, Submit};
+use snakepit_raft::{Held, PoolState, ToolState, WaitReason, admit};
 
 use super::placement::{WorkerDirectory as _, candidates};
 use super::{Catalog, rate_limit};
@@ -179,19 +181,6 @@ impl Catalog {
         self.read_providers(tool, pool, rate_limit).flatten().next()
     }
 
-    /// Explains the wait if a tool's rate limit is holding back its ready jobs.
-    fn explain_rate_limit(&self, tool: &str, pool: &str) -> Option<String> {
-        let rate = self.rate(tool, pool)?;
-        if self.replica.machine_version() < PACING_SINCE {
-            return Some(format!(
-                "tool {tool} has a rate limit, which needs version {PACING_SINCE} of the state machine; hint: upgrade all nodes"
-            ));
-        }
-        let pace = self.replica.state.rows().tool_pace(tool).ok()?;
-        let is_limiting = rate.binds(pace, self.replica.group.now_ms());
-        is_limiting.then(|| format!("{WAITS_FOR_RATE} of {tool}, which is {rate}"))
-    }
-
     /// Whether a tool is now known not to be serial. If only a wildcard adapter accepts the tool, that remains unknown
     /// as long as another pool could still turn out to declare it.
     pub(crate) async fn is_known_not_serial(
@@ -275,26 +264,15 @@ impl Catalog {
     }
 
     async fn wait_reason(&self, tool: &str, pool: &str) -> Result<String, Failure> {
-        let name = tool.to_owned();
-        let read = self.replica.read_blocking(move |state| {
-            let rows = state.rows();
-            Ok((rows.tool_jobs(&name)?.running, rows.pauses()?))
-        });
-        let (running, pauses) = read.await?;
-        if let Some(reason) = self.explain_missing_pool(pool).await? {
-            return Ok(with_pause_notice(&pauses, reason));
-        }
-        let durable = self.tool_spec(tool, pool).and_then(|spec| spec.durable);
-        let running_max = durable.map_or(0, |durable| u64::from(durable.running_max));
-        if (1..=running).contains(&running_max) {
-            return Ok(format!(
-                "waits for a running job of {tool}, whose running_max is {running_max}"
-            ));
-        }
-        Ok(with_pause_notice(
-            &pauses,
-            self.explain_not_started(tool, pool),
-        ))
+        let read = self
+            .replica
+            .read_blocking(|state| Ok(state.rows().pauses()?));
+        let pauses = read.await?;
+        let reason = match self.explain_missing_pool(pool).await? {
+            Some(reason) => reason,
+            None => self.explain_not_started(tool, pool).await?,
+        };
+        Ok(with_pause_notice(&pauses, reason))
     }
 
     /// Explains the wait of a job whose pool doesn't exist. `None` if it does, or if the job names no pool.
@@ -321,48 +299,99 @@ impl Catalog {
         )))
     }
 
-    /// Explains why no worker has picked up a ready job, as far as the state of the pools shows.
-    fn explain_not_started(&self, tool: &str, pool: &str) -> String {
-        let mut loads = candidates(self, tool, pool);
-        loads.retain(|load| load.slots > 0);
-        if loads.is_empty() {
+    /// The scheduler's verdict on a job that is still ready, in the pool where it is closest to starting. `None` if no
+    /// worker offers its tool.
+    pub(crate) async fn admission(
+        &self,
+        tool: &str,
+        pool: &str,
+    ) -> Result<Option<(Load, Result<(), WaitReason>)>, Failure> {
+        let name = tool.to_owned();
+        let read = self.replica.read_blocking(move |state| {
+            let rows = state.rows();
+            Ok((
+                rows.tool_jobs(&name)?,
+                rows.tool_pace(&name)?,
+                rows.pauses()?,
+            ))
+        });
+        let (jobs, pace, pauses) = read.await?;
+        let spec = self.tool_spec(tool, pool).unwrap_or_default();
+        let running_max = u64::from(spec.durable.unwrap_or_default().running_max);
+        let binds = |rate: Rate| {
+            rate.binds(pace, self.replica.group.now_ms())
+                || self.replica.machine_version() < PACING_SINCE
+        };
+        let state = ToolState {
+            running_left: (running_max > 0).then(|| running_max.saturating_sub(jobs.running)),
+            rate_left: self.rate(tool, pool).is_some_and(binds).then_some(0),
+            ready: jobs.ready,
+            streams: spec.only_streams(),
+            ..ToolState::default()
+        };
+        let judge = |load: Load| {
+            // Use this node's settings. Those of other nodes aren't known here, and rarely differ.
+            let settings = self
+                .pools
+                .settings_for(tool, &load.pool)
+                .unwrap_or_default();
+            let for_calls = (u64::from(settings.slots_for_calls) as u32).min(load.slots - 1);
+            // Only the leader knows the window and the principal's slots. If either had room, the job would have started.
+            let pool = PoolState {
+                is_paused: pauses.covers(load.node),
+                free_slots: load.free.saturating_sub(for_calls),
+                limits_backlogs: !load.offer && settings.backlog_reserve(load.slots) > 0,
+                ..PoolState::default()
+            };
+            let held = Held::all(load.slots.saturating_sub(load.free));
+            (load, admit(&state, &pool, held))
+        };
+        let loads = candidates(self, tool, pool).into_iter();
+        let verdicts = loads.filter(|load| load.slots > 0).map(judge);
+        Ok(verdicts.min_by_key(|(_, verdict)| verdict.map_err(Reverse)))
+    }
+
+    /// Puts the scheduler's verdict into words.
+    async fn explain_not_started(&self, tool: &str, pool: &str) -> Result<String, Failure> {
+        let Some((load, verdict)) = self.admission(tool, pool).await? else {
             let of_pool = match pool {
                 "" => String::new(),
                 pool => format!(" of pool {pool}"),
             };
-            return format!("no worker{of_pool} offers {tool}; hint: see snakepit pool ls");
-        }
-        if let Err(failure) = self.check_affinity(tool, pool) {
-            return failure.to_string();
-        }
-        if let Some(reason) = self.explain_rate_limit(tool, pool) {
-            return reason;
-        }
-        let first = &loads[0];
-        // Use this node's settings. Those of other nodes aren't known here, and rarely differ.
-        let settings = self.pools.settings_for(tool, &first.pool);
-        let settings = settings.unwrap_or_default();
-        let reserved_slots = u64::from(settings.slots_for_calls) as u32;
-        let is_usable = |load: &Load| load.free > reserved_slots.min(load.slots - 1);
-        let is_nearly_full = |load: &Load| {
-            let reserve = settings.backlog_reserve(load.slots);
-            !load.offer && reserve > 0 && (1..=reserved_slots + reserve).contains(&load.free)
+            return Ok(format!(
+                "no worker{of_pool} offers {tool}; hint: see snakepit pool ls"
+            ));
         };
-        if loads.iter().all(is_nearly_full) {
-            format!(
-                "the workers of pool {} are busy, except for the slots that a backlog leaves to other work; hint: add slots, or set slots_for_calls",
-                first.pool
-            )
-        } else if loads.iter().any(is_usable) {
-            "it is waiting for a node to start it".into()
-        } else if loads.iter().any(|load| load.free > 0) {
-            format!(
-                "the workers of pool {} are busy, except those reserved for direct calls; hint: add workers, or lower slots_for_calls",
-                first.pool
-            )
-        } else {
-            format!("the workers of pool {} are busy", first.pool)
+        if let Err(failure) = self.check_affinity(tool, pool) {
+            return Ok(failure.to_string());
         }
+        let busy = format!("the workers of pool {} are busy", load.pool);
+        Ok(match verdict {
+            // The caller adds the notice of a pause.
+            Ok(()) | Err(WaitReason::Paused) => "it is waiting for a node to start it".into(),
+            Err(WaitReason::RunningMax) => {
+                let durable = self.tool_spec(tool, pool).and_then(|spec| spec.durable);
+                let running_max = durable.unwrap_or_default().running_max;
+                format!("waits for a running job of {tool}, whose running_max is {running_max}")
+            }
+            Err(WaitReason::Rate) if self.replica.machine_version() < PACING_SINCE => format!(
+                "tool {tool} has a rate limit, which needs version {PACING_SINCE} of the state machine; hint: upgrade all nodes"
+            ),
+            Err(WaitReason::Rate) => {
+                let rate = self.rate(tool, pool).map(|it| format!(", which is {it}"));
+                format!("{WAITS_FOR_RATE} of {tool}{}", rate.unwrap_or_default())
+            }
+            Err(WaitReason::Slots) if load.free == 0 => busy,
+            Err(WaitReason::Slots) => format!(
+                "{busy}, except those reserved for direct calls; hint: add workers, or lower slots_for_calls, but setting it turns off the limits on backlogs"
+            ),
+            Err(WaitReason::Reserve) => format!(
+                "{busy}, except for the slots that a backlog leaves to other work; hint: add slots"
+            ),
+            Err(WaitReason::Congestion) => format!(
+                "{tool} has a backlog, which starts only as fast as the nodes keep up; hint: check their CPUs and disks"
+            ),
+        })
     }
 }
 

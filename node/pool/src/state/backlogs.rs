@@ -1,20 +1,12 @@
-//! What a large pool does so that one tool's backlog leaves room for other work.
-//!
-//! A tool leaves one slot free for every 19 that its jobs hold. So a single backlog gets 95% of the slots, several backlogs
-//! still leave some, and the last slots go to the tools that hold the fewest. The pool also measures how far its workers lag,
-//! by which the job runner paces its claims.
+//! What a large pool measures, so that the scheduler can limit its backlogs.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::job::SLOT_SHARES;
+use snakepit_proto::capacity::LargePool;
+
 use crate::state::worker::HeldCall;
 use crate::state::{State, Worker};
 
-/// A tool with this many slots never takes the last one, so that a second backlog doesn't use up the reserve of the first.
-const SEVERAL_SLOTS: u32 = 4;
-/// Pacing always allows this many jobs of a tool per worker, which keep it busy while most of them wait for commits.
-const FLOOR_PER_WORKER: u32 = 8;
 /// A job that ran this many times longer than it waited reports no lag, because its wait was long ago.
 const STALE_FACTOR: u32 = 100;
 /// How long the lag counts without a new result.
@@ -53,46 +45,20 @@ impl State {
             && !self.workers.iter().any(Worker::is_external)
     }
 
-    /// The shares that pacing must allow each tool. None if the pool isn't paced.
-    pub(super) fn pacing_floor(&self) -> Option<u32> {
-        let workers = self.ready().count().max(2) as u32;
-        self.limits_backlogs()
-            .then_some(workers * FLOOR_PER_WORKER * SLOT_SHARES)
+    /// The pool's load while `jobs` of `slots` are taken. None if it doesn't limit backlogs.
+    pub(super) fn large_pool(&self, slots: u32, jobs: u32, now: Instant) -> Option<LargePool> {
+        self.limits_backlogs().then(|| LargePool {
+            slots,
+            free_slots: slots.saturating_sub(jobs),
+            workers: self.ready().count() as u32,
+            worker_lag: self.worker_lag.get(now),
+        })
     }
 
-    /// How much of the `free` shares a tool may take, for the tools that have jobs and may not take all.
-    pub(super) fn large_tools(
-        &self,
-        taken: &BTreeMap<&str, u32>,
-        free: u32,
-    ) -> BTreeMap<String, u32> {
-        let mut rooms = BTreeMap::new();
-        if self.limits_backlogs() {
-            for (tool, held) in taken {
-                // The slots that no other tool holds, including the one for calls.
-                let reserve = self
-                    .settings
-                    .backlog_reserve((held + free) / SLOT_SHARES + 1);
-                let reserve = reserve.max(u32::from(*held >= SEVERAL_SLOTS * SLOT_SHARES));
-                if reserve > 0 {
-                    rooms.insert(
-                        (*tool).to_owned(),
-                        free.saturating_sub(reserve * SLOT_SHARES),
-                    );
-                }
-            }
-        }
-        rooms
-    }
-
-    /// Whether the only free slots are those that a tool must leave to others.
-    pub(super) fn is_at_reserve(&self, tool: &str, now: Instant) -> bool {
-        // Counting the jobs of each tool takes a while, and only matters in a pool that is nearly full.
+    /// Whether jobs have no free slots, except for those that a backlog leaves to others.
+    pub(super) fn is_short_of_job_slots(&self, now: Instant) -> bool {
         let slots = self.offered_job_slots(now);
-        self.job_count() + self.settings.backlog_reserve(slots as u32 + 1) as usize >= slots
-            && self.limits_backlogs()
-            && self
-                .job_capacity(now)
-                .is_some_and(|it| it.large_tools.get(tool) == Some(&0))
+        let reserve = self.settings.backlog_reserve(slots as u32 + 1).max(1) as usize;
+        !self.has_slot_for_job() || (self.limits_backlogs() && self.job_count() + reserve >= slots)
     }
 }

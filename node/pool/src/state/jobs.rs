@@ -3,17 +3,17 @@
 //! A reservation waits in the queue for a real slot, so the job can start as soon as it is claimed. A claim takes longer than
 //! a quick tool, so quick, retryable jobs get a credit instead, and wait in the queue after their claim.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::capacity::{JobCapacity, SLOT_SHARES};
 use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{Cancel, Progress};
 
 use crate::connection::WorkerKey;
 use crate::error::CallError;
-use crate::job::{JobAttempt, JobCapacity, SLOT_SHARES};
+use crate::job::JobAttempt;
 use crate::state::{
     CallKey, FIRST_KEY, REPLACED_MAX, ResultSender, STALL, State, Ticket, Tool, Worker,
 };
@@ -27,7 +27,6 @@ const QUICK_JOB_US: f32 = 8_000.0;
 /// Capacity that a job takes without holding a slot.
 pub(super) struct Credit {
     job_id: String,
-    tool: String,
     shares: u32,
 }
 
@@ -107,11 +106,11 @@ impl State {
         tools
     }
 
-    /// The tools whose jobs have all the slots that they may use, each with its `running_max`.
+    /// The tools whose jobs may lack slots, each with its `running_max`.
     pub(crate) fn tools_without_job_slots(&self, now: Instant) -> Vec<(String, u32)> {
         let limit = |spec: &ToolSpec| spec.durable.unwrap_or_default().running_max;
         self.specs()
-            .filter(|spec| !self.has_slot_for_job() || self.is_at_reserve(&spec.name, now))
+            .filter(|_| self.is_short_of_job_slots(now))
             .map(|spec| (spec.name.clone(), limit(spec)))
             .collect()
     }
@@ -125,14 +124,9 @@ impl State {
 
     /// How many more jobs the pool can take. None if it is nearly full, so that jobs are fetched in batches.
     pub(crate) fn job_capacity(&self, now: Instant) -> Option<JobCapacity> {
-        let mut taken: BTreeMap<&str, u32> = BTreeMap::new();
-        for credit in self.credits.values() {
-            *taken.entry(credit.tool.as_str()).or_default() += credit.shares;
-        }
+        let mut taken: Vec<u32> = self.credits.values().map(|it| it.shares).collect();
         let waiting = self.waiting.values().filter(|ticket| ticket.is_job());
-        for ticket in waiting.take(self.waiting_jobs) {
-            *taken.entry(ticket.call.tool()).or_default() += self.shares_of(ticket);
-        }
+        taken.extend(waiting.take(self.waiting_jobs).map(|it| self.shares_of(it)));
         for worker in self
             .workers
             .iter()
@@ -143,22 +137,20 @@ impl State {
                     false if now < held.assigned + STALL => self.shares_of(&held.ticket),
                     _ => SLOT_SHARES,
                 };
-                *taken.entry(held.ticket.call.tool()).or_default() += shares;
+                taken.push(shares);
             }
         }
         let slots = u32::try_from(self.offered_job_slots(now)).unwrap_or(u32::MAX);
         let shares = slots
             .saturating_mul(SLOT_SHARES)
-            .saturating_sub(taken.values().sum());
+            .saturating_sub(taken.iter().sum());
         let quick = self
             .tools
             .iter()
             .filter(|(_, tool)| tool.shares() < SLOT_SHARES);
         (shares >= SLOT_SHARES / 2).then(|| JobCapacity {
             shares,
-            large_tools: self.large_tools(&taken, shares),
-            pacing_floor: self.pacing_floor(),
-            worker_lag: self.worker_lag.get(now),
+            large: self.large_pool(slots, taken.len() as u32, now),
             quick_tools: quick
                 .map(|(name, tool)| (name.clone(), tool.shares()))
                 .collect(),
@@ -205,32 +197,19 @@ impl State {
             return;
         }
         if shares == SLOT_SHARES {
-            // An eager start, or a request from before the pool filled up.
-            if self.is_at_reserve(ticket.call.tool(), now) {
-                return;
-            }
             self.enqueue(key, ticket);
             self.dispatch_waiting(now);
         } else if let (ResultSender::Slot(granted), Some(job)) = (ticket.reply, &ticket.call.job) {
             let job_id = job.description.id.clone();
-            let tool = ticket.call.tool().to_owned();
-            self.credits.insert(
-                key,
-                Credit {
-                    job_id,
-                    tool,
-                    shares,
-                },
-            );
+            self.credits.insert(key, Credit { job_id, shares });
             self.effects.granted.extend(granted);
         }
     }
 
     /// Turn a reservation into a credit: the job frees its slot, but the node takes no other job in its place.
-    pub(crate) fn free_slot(&mut self, key: CallKey, job_id: &str, tool: &str, now: Instant) {
+    pub(crate) fn free_slot(&mut self, key: CallKey, job_id: &str, now: Instant) {
         let credit = Credit {
             job_id: job_id.to_owned(),
-            tool: tool.to_owned(),
             shares: SLOT_SHARES,
         };
         if !self.credits.contains_key(&key) {

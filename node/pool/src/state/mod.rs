@@ -10,7 +10,7 @@
 //! | `admission` | Accepts or rejects a call, and ends it on a timeout or a cancellation |
 //! | `dispatch` | The queue, the choice of a worker, prefetch, and recalls |
 //! | `jobs` | Reservations for jobs, and how many jobs the pool can take |
-//! | `backlogs` | The slots that a tool leaves to others, and the lag of the workers |
+//! | `backlogs` | The load of a large pool, and the lag of its workers |
 //! | `slot_waits` | Takes back the slots of workflows that only wait |
 //! | `quarantine` | Finds the job that keeps crashing a shared worker |
 //! | `circuit` | The circuit breakers of calls |

@@ -16,7 +16,7 @@ impl State {
         // Without a queue, a call would be rejected before it could ask for the slot.
         let calls_wait =
             self.settings.queue_max == 0 || demand.pools_with_queues.contains(&self.settings.name);
-        let mut ready_tools = self.tools.keys().filter(|it| (demand.has_ready_jobs)(it));
+        let jobs_wait = self.tools.keys().any(|it| (demand.has_ready_jobs)(it));
         let durable = self.spec(tool).and_then(|spec| spec.durable);
         let is_limited = durable.is_some_and(|it| it.running_max > 0);
         self.draining
@@ -24,8 +24,7 @@ impl State {
             || !self.waiting.is_empty()
             || self.has_prefetched()
             || (is_full && calls_wait)
-            || ready_tools
-                .any(|it| is_full || !self.has_slot_for_job() || self.is_at_reserve(it, now))
+            || (jobs_wait && (is_full || self.is_short_of_job_slots(now)))
             || (is_limited && (demand.has_ready_jobs)(tool))
     }
 

@@ -2,7 +2,6 @@
 //! a job back only if it knows that the tool has not begun.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use snakepit_machine::{
     Body, JobRules, RejectionKind, StartJob, StartPacedJob, StopOutcome, attempt_id,
@@ -13,18 +12,13 @@ use tokio_util::sync::CancellationToken;
 use super::commands::{loss_reason, stop_job};
 use super::consensus::Consensus;
 use super::liveness::{Liveness, NOT_BEGUN};
-use super::load::{JobLoad, may_batch};
+use super::tuning::{CLAIM_PATIENCE, OFFERS_INTERVAL, RETRY_PAUSE};
+use super::window::JobLoad;
 use super::workers::{Attempt, Ending, ReadyJob, Reservation as _, Start, Stop, Workers};
 use crate::ProposeError;
 use crate::runtime::{self, Instant, planted};
 use crate::store::job_index::{Hold, open_job};
 
-/// The pause before a command is sent again.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long a job that cannot start keeps its capacity. Otherwise, the node would try the whole queue at full speed.
-const REFUSAL_PAUSE: Duration = Duration::from_millis(200);
-/// How long a slot stays idle for a claim. Without a leader, a claim takes much longer, and some calls need none.
-const CLAIM_PATIENCE: Duration = Duration::from_millis(500);
 /// The pause of a job that its pool refuses for now, in milliseconds.
 const POSTPONED_MS: u64 = 1_000;
 /// The pause of a job that no node can begin for now, in milliseconds.
@@ -55,8 +49,8 @@ enum NotBegun {
 pub(super) enum Claim {
     /// The node proposes it by itself, with the next time of a cron job.
     Separate { next_ms: u64 },
-    /// It accompanies the job's submit; see `ClaimReply`.
-    Eager(oneshot::Receiver<Option<u64>>),
+    /// It accompanies the job's submit, which was proposed at this time; see `ClaimReply`.
+    Eager(oneshot::Receiver<Option<u64>>, Instant),
 }
 
 /// How the node ends an attempt that has no result.
@@ -65,13 +59,7 @@ type Stopping = (StopOutcome, String);
 impl<W: Workers> Attempts<W> {
     /// Do everything for a job that the leader has suggested.
     pub(super) async fn take(&self, job: ReadyJob, mut reservation: W::Reservation, load: JobLoad) {
-        let prepared = async {
-            let (rules, next_ms) = self.prepare(&job, &mut reservation).await?;
-            if may_batch(&job, &rules) {
-                load.until_batch().await;
-            }
-            Some((rules, next_ms))
-        };
+        let prepared = self.prepare(&job, &mut reservation);
         let Some(Some((rules, next_ms))) = self.closing.run_until_cancelled(prepared).await else {
             return;
         };
@@ -112,12 +100,12 @@ impl<W: Workers> Attempts<W> {
         hold: Hold,
         mut reservation: W::Reservation,
         claim: Claim,
-        mut load: JobLoad,
+        load: JobLoad,
     ) {
         // An eager claim is under way before this task starts, so it would seem too fast.
         let proposed = match claim {
             Claim::Separate { .. } => Instant::now(),
-            Claim::Eager(_) => load.began,
+            Claim::Eager(_, proposed) => proposed,
         };
         let begun = {
             let mut begin = std::pin::pin!(self.begin(&mut attempt, claim, &hold));
@@ -132,9 +120,6 @@ impl<W: Workers> Attempts<W> {
         let stopping = match begun {
             Ok(()) => {
                 load.record_claim(proposed.elapsed());
-                if may_batch(&attempt.job, &attempt.rules) {
-                    load.join_batches(&attempt.call_id, attempt.rules.timeout_ms);
-                }
                 self.run_and_end(&mut attempt, &hold, &mut reservation)
                     .await
             }
@@ -166,7 +151,7 @@ impl<W: Workers> Attempts<W> {
 
     async fn pause(&self, reservation: &mut W::Reservation) {
         reservation.free_slot();
-        runtime::next_interval(REFUSAL_PAUSE, &self.closing).await;
+        runtime::next_interval(OFFERS_INTERVAL, &self.closing).await;
     }
 
     /// The rules and the next time for the claim; `None` if the job is not claimed.
@@ -214,7 +199,7 @@ impl<W: Workers> Attempts<W> {
             Claim::Separate { next_ms } => {
                 self.claim(separate_claim(attempt, next_ms), hold).await?
             }
-            Claim::Eager(reply) => match self.closing.run_until_cancelled(reply).await {
+            Claim::Eager(reply, _) => match self.closing.run_until_cancelled(reply).await {
                 Some(Ok(index)) => index.ok_or(NotBegun::NoAttempt)?,
                 _ => {
                     self.liveness.abandon(&hold.call_id);

@@ -2,7 +2,6 @@
 //! to the leader.
 //!
 //! The node needs a free slot, no ready job may be waiting for its pool, and it must be no busier than any other node.
-//! The exception is another tool's paced backlog, which leaves slots free on purpose; see `Pacer::may_overtake`.
 //! Nothing here waits, so submits are neither delayed nor reordered. A rejected claim leaves an ordinary job.
 
 use std::sync::Arc;
@@ -11,22 +10,23 @@ use futures_util::FutureExt as _;
 use snakepit_machine::{
     Body, Command, EAGER_STARTS_SINCE, JobRow, Replace, StartNewJob, SubmitJob,
 };
+use snakepit_proto::capacity::LargePool;
 use snakepit_storage::StateStorage as _;
 
+use super::admission::{PoolState, ToolState, admit};
 use super::attempt::{Attempts, start_job};
 use super::workers::{Attempt, PoolOffer, ReadyJob, Reservation as _, Start, ToolOffer, Workers};
 use crate::store::job_index::Hold;
+use crate::store::job_usage::Held;
 
 impl<W: Workers> Attempts<W> {
-    /// Reserve a slot for the job that a command submits, if it may start eagerly. `may_overtake` gets the names of
-    /// the pool and the tool.
+    /// Reserve a slot for the job that a command submits, if it may start eagerly.
     pub(super) fn reserve_for_submit(
         &self,
         command: &Command,
-        may_overtake: impl Fn(&str, &str) -> bool,
     ) -> Option<(Attempt, Hold, W::Reservation)> {
         let submit = immediate_job(command)?;
-        let (pool, tool) = self.idle_pool(submit, may_overtake)?;
+        let (pool, tool) = self.idle_pool(submit)?;
         let row = JobRow {
             session_id: command.body.session_id().to_owned(),
             name: submit.name.clone(),
@@ -62,17 +62,12 @@ impl<W: Workers> Attempts<W> {
     }
 
     /// The pool that can run a job right now, without taking another job's slot or more than this node's share.
-    fn idle_pool(
-        &self,
-        job: &SubmitJob,
-        may_overtake: impl Fn(&str, &str) -> bool,
-    ) -> Option<(PoolOffer, ToolOffer)> {
+    fn idle_pool(&self, job: &SubmitJob) -> Option<(PoolOffer, ToolOffer)> {
         let (group, index) = (&self.group, &self.group.index);
         let mut others = group.leadership.members();
         others.retain(|node| *node != group.node);
-        let is_busier = index.is_busier_than_any(&others);
         if index.has_ready_jobs_of(&job.tool)
-            || (is_busier && !index.has_ready_jobs())
+            || index.is_busier_than_any(&others)
             || self.closing.is_cancelled()
             || !self.group.takes_jobs()
             || group.store.applied().ok()?.machine_version < EAGER_STARTS_SINCE
@@ -88,15 +83,24 @@ impl<W: Workers> Attempts<W> {
         let (Some((pool, tool)), None) = (pools.next(), pools.next()) else {
             return None;
         };
-        let has_backlog = pool
-            .tools
-            .iter()
-            .any(|it| index.has_ready_jobs_of(&it.name));
-        let is_next = match has_backlog {
-            true => may_overtake(&pool.name, &job.tool),
-            false => !is_busier,
+        let has_ready_jobs = |tool: &ToolOffer| index.has_ready_jobs_of(&tool.name);
+        let is_next = !pool.tools.iter().any(has_ready_jobs);
+        (is_next && self.admits_anybody(&pool.name)).then_some((pool, tool))
+    }
+
+    /// Only the leader weighs principals against each other. The state machine checks pauses and the tool's own limits.
+    fn admits_anybody(&self, pool: &str) -> bool {
+        let admits = |large: LargePool| {
+            let pool = PoolState {
+                free_slots: large.free_slots,
+                limits_backlogs: true,
+                ..PoolState::default()
+            };
+            let held = Held::all(large.slots - large.free_slots);
+            admit(&ToolState::default(), &pool, held).is_ok()
         };
-        (is_next && self.workers.has_free_slot(&pool.name)).then_some((pool, tool))
+        let capacity = self.workers.capacity(pool).now_or_never();
+        capacity.is_some_and(|it| it.large.is_none_or(admits)) && self.workers.has_free_slot(pool)
     }
 }
 

@@ -2,14 +2,16 @@
 
 use std::io;
 
+use snakepit_proto::capacity::SLOT_SHARES;
 use snakepit_proto::peer::FindJobsResponse;
 use snakepit_storage::StateStorage;
 use tokio::sync::mpsc;
 
 use super::consensus::Consensus;
 use super::queues::Queues;
-use crate::job_leader::{REQUESTS_MAX, SLOT_SHARES, Waiting};
+use crate::job_leader::{REQUESTS_MAX, Waiting};
 use crate::runtime::{self, Instant, StateBackend};
+use crate::store::job_index::JobIndex;
 
 pub(super) async fn serve(group: Consensus, mut requests: mpsc::Receiver<Waiting>) {
     let (index, mut leadership) = (&group.index, group.leadership.clone());
@@ -43,6 +45,9 @@ pub(super) async fn serve(group: Consensus, mut requests: mpsc::Receiver<Waiting
                 request.room = request
                     .room
                     .saturating_sub(slots.saturating_mul(SLOT_SHARES));
+                if let Some(limits) = &mut request.limits {
+                    limits.free_slots = limits.free_slots.saturating_sub(slots);
+                }
             }
         }
         let has_jobs = index.has_ready_jobs();
@@ -56,9 +61,9 @@ pub(super) async fn serve(group: Consensus, mut requests: mpsc::Receiver<Waiting
             continue;
         }
         let (store, asked) = (group.store.clone(), std::mem::take(&mut waiting));
-        let now_ms = group.now_ms();
+        let (index, now_ms) = (index.clone(), group.now_ms());
         let answered = runtime::blocking(move || {
-            let left = answer(&store, &mut queues, asked, now, now_ms)?;
+            let left = answer(&store, &index, &mut queues, asked, now, now_ms)?;
             Ok((queues, left))
         });
         match answered.await {
@@ -73,6 +78,7 @@ pub(super) async fn serve(group: Consensus, mut requests: mpsc::Receiver<Waiting
 /// Pools take turns. Otherwise, one that cannot run a job could get it again each time its reservation ends.
 fn answer(
     store: &StateBackend,
+    index: &JobIndex,
     queues: &mut Queues,
     mut asked: Vec<Waiting>,
     now: Instant,
@@ -81,7 +87,7 @@ fn answer(
     let mut left = Vec::new();
     asked.sort_by_cached_key(|waiting| queues.last_turn_of(&waiting.request));
     for waiting in asked {
-        let jobs = queues.choose(store, &waiting.request, now, now_ms)?;
+        let jobs = queues.choose(store, index, &waiting.request, now, now_ms)?;
         if jobs.is_empty() && now < waiting.deadline {
             left.push(waiting);
             continue;

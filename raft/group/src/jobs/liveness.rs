@@ -16,13 +16,12 @@ use snakepit_machine::{Body, StopJobs, StopOutcome, StoppedJob, attempt_id};
 use super::commands;
 use super::consensus::Consensus;
 use super::sweeper::SWEEP_MAX;
+use super::tuning::RETRY_PAUSE;
 use crate::runtime::{self, Instant, lock, planted};
 use crate::store::job_index::OpenAttempt;
 
 /// Time between two `KeepAlive`, unless the timeout is short.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// The pause after a `KeepAlive` that was not confirmed.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of doubtful claims in memory. If an older one takes effect after all, it counts as lost.
 const DOUBTFUL_MAX: usize = 4_096;
 

@@ -5,25 +5,28 @@
 //!
 //! | Module | Runs on | Content |
 //! |---|---|---|
+//! | `admission`, `tuning` | | Whether a job may start, and the constants |
+//! | `finder`, `queues`, `lane`, `rotation` | The leader | Answers requests for jobs, and chooses whose turn it is |
 //! | `sweeper` | The leader | Wakes jobs whose time has come, and gives up the attempts of silent nodes |
 //! | `runner` | Each node | Asks for as many jobs as its pools can run |
-//! | `requests`, `pacer`, `load` | Each node | How many jobs of each tool it asks for |
+//! | `window` | Each node | Measures how many jobs a pool keeps up with |
 //! | `eager` | Each node | Claims a job in the log entry that submits it |
 //! | `attempt` | Each node | Claims one job, runs it, and ends it |
 //! | `liveness` | Each node | Tells the leader that the attempts still run, and ends those of an earlier process |
-//! | `workers`, `commands` | | What the runner needs from the daemon, and what it proposes |
+//! | `workers`, `consensus`, `commands` | | What the scheduler needs from the daemon and from the group, and what it proposes |
 
+pub(crate) mod admission;
 mod attempt;
 mod commands;
 mod consensus;
 mod eager;
 mod finder;
+mod lane;
 mod liveness;
-mod load;
-mod pacer;
 mod queues;
-mod requests;
 mod rotation;
 pub(crate) mod runner;
 mod sweeper;
+mod tuning;
+mod window;
 pub(crate) mod workers;

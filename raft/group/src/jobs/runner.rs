@@ -5,10 +5,9 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use snakepit_machine::{Command, JobPlace, JobRow, Rate, Row, RowKey};
-use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, Suggestion};
+use snakepit_machine::{Command, JobPlace, JobRow, Rate};
+use snakepit_proto::capacity::{JobCapacity, SLOT_SHARES};
+use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, OfferedTool, Suggestion};
 use snakepit_storage::StateStorage;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -16,25 +15,16 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::attempt::{Attempts, Claim};
 use super::consensus::Consensus;
 use super::liveness::Liveness;
-use super::load::{JobLoad, PoolLoad};
-use super::pacer::room_for_streams;
-use super::requests::{RequestKey, Requests};
+use super::tuning::{AWAKE_TIME, FIND_TIMEOUT, OFFERS_INTERVAL, RETRY_PAUSE};
+use super::window::{JobLoad, Window};
 use super::workers::{PoolOffer, ReadyJob, ToolOffer, Workers};
 use super::{eager, finder, sweeper};
 use crate::Group;
-use crate::job_leader::{SLOT_SHARES, WAIT_MAX, Waiting};
+use crate::job_leader::Waiting;
 use crate::propose::eager_claim::ClaimReply;
 use crate::runtime::{self, Instant, lock};
 use crate::store::job_index::open_job;
 
-/// Time between two looks at the pools, while there are jobs.
-const OFFERS_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the runner still asks for jobs after the last one. A follower that sleeps learns of a job later than the leader.
-const AWAKE_TIME: Duration = Duration::from_secs(5);
-/// Maximum time to get jobs from the leader, and then to apply their rows.
-const FIND_TIMEOUT: Duration = WAIT_MAX.saturating_mul(2);
-/// The pause after a request for jobs has failed.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a node that stops tries to write the ends of its attempts.
 const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of jobs that a node works on. Those that wait to write their end have no slot, but they count here.
@@ -101,7 +91,7 @@ impl Group {
                 closing: runner.closing.clone(),
                 interrupt: runner.interrupt.clone(),
             },
-            loads: Mutex::default(),
+            windows: Mutex::default(),
             is_awake: watch::Sender::new(false),
             permits: runner.permits.clone(),
             halt: runner.halt.clone(),
@@ -109,10 +99,6 @@ impl Group {
         let weak = Arc::downgrade(&search);
         let claimant = move |command: &Command| weak.upgrade()?.start_eagerly(command);
         let _ = self.inner.claimant.set(Box::new(claimant));
-        let weak = Arc::downgrade(&search);
-        let batch_time =
-            move |command: &Command, deadline| weak.upgrade()?.batch_time(command, deadline);
-        let _ = self.inner.batch_time.set(Box::new(batch_time));
         let pools = search.clone().follow_pools();
         runtime::spawn(runner.closing.clone().run_until_cancelled_owned(pools));
         let liveness = async move { search.attempts.liveness.run().await };
@@ -125,7 +111,7 @@ impl Group {
 struct Search<W> {
     attempts: Attempts<W>,
     /// By the name of the pool.
-    loads: Mutex<BTreeMap<String, Arc<PoolLoad>>>,
+    windows: Mutex<BTreeMap<String, Arc<Mutex<Window>>>>,
     is_awake: watch::Sender<bool>,
     permits: Arc<Semaphore>,
     halt: CancellationToken,
@@ -166,7 +152,7 @@ impl<W: Workers> Search<W> {
         offers.retain(|offer| !offer.tools.is_empty());
         let is_offered = |name: &String| offers.iter().any(|offer| offer.name == *name);
         pools.retain(|name, _| is_offered(name));
-        lock(&self.loads).retain(|name, load| is_offered(name) || Arc::strong_count(load) > 1);
+        lock(&self.windows).retain(|name, it| is_offered(name) || Arc::strong_count(it) > 1);
         for offer in offers {
             let (current, _) = pools.entry(offer.name.clone()).or_insert_with(|| {
                 let (current, changes) = watch::channel(offer.clone());
@@ -183,97 +169,58 @@ impl<W: Workers> Search<W> {
         }
     }
 
-    fn load_of(&self, pool: &str) -> Arc<PoolLoad> {
-        lock(&self.loads)
+    fn window_of(&self, pool: &str) -> Arc<Mutex<Window>> {
+        lock(&self.windows)
             .entry(pool.to_owned())
             .or_default()
             .clone()
     }
 
-    fn batch_time(&self, command: &Command, deadline: Instant) -> Option<Instant> {
-        let loads = lock(&self.loads);
-        loads
-            .values()
-            .find_map(|load| load.batch_time(command, deadline, Instant::now()))
-    }
-
-    fn may_overtake(&self, pool: &str, tool: &str) -> bool {
-        let capacity = self.attempts.workers.capacity(pool).now_or_never();
-        let load = self.load_of(pool);
-        capacity.is_some_and(|it| lock(&load.pacer).may_overtake(tool, &it, Instant::now()))
-    }
-
     /// Keep a pool busy.
     async fn fill(self: Arc<Self>, mut offer: watch::Receiver<PoolOffer>) {
-        let (node, mut is_awake) = (self.attempts.group.node, self.is_awake.subscribe());
-        let pool = offer.borrow().name.clone();
-        let load = self.load_of(&pool);
-        let (mut requests, mut pending) = (Requests::default(), FuturesUnordered::new());
-        // Set while the tools without a request have no room: when to look at them again.
-        let mut retry_at: Option<Instant> = None;
+        let (pool, mut is_awake) = (offer.borrow().name.clone(), self.is_awake.subscribe());
         loop {
-            let is_covered = requests.cover(&offer.borrow());
-            let pause = retry_at.take();
-            let capacity = async {
-                if let Some(time) = pause {
-                    let _ = runtime::timeout_at(time, load.job_ended.notified()).await;
-                }
-                drop(is_awake.wait_for(|is_awake| *is_awake).await);
-                runtime::timeout(OFFERS_INTERVAL, self.attempts.workers.capacity(&pool))
-                    .await
-                    .ok()
-            };
-            let capacity = tokio::select! {
-                biased;
-                Some(key) = pending.next() => {
-                    requests.close(key);
-                    continue;
-                }
-                capacity = capacity, if !is_covered => capacity,
-            };
-            let Some(capacity) = capacity else { continue };
-            let now = Instant::now();
-            let paced_room = |tool: &ToolOffer| {
-                let pacing = capacity.pacing?;
-                let ready = self.ready_count(&tool.name);
-                match tool.streams {
-                    true => room_for_streams(ready, pacing),
-                    false => lock(&load.pacer).room(&tool.name, ready, pacing, now),
-                }
-            };
-            // The requests have all changes so far. If one were dropped for such a change, its jobs would stay reserved.
-            let opened = requests.open(node, &offer.borrow_and_update(), &capacity, paced_room);
-            for (key, request) in opened {
-                pending.push(self.clone().ask(key, request, offer.clone()));
+            drop(is_awake.wait_for(|is_awake| *is_awake).await);
+            let capacity = self.attempts.workers.capacity(&pool);
+            if let Ok(capacity) = runtime::timeout(OFFERS_INTERVAL, capacity).await {
+                // The request has all changes so far. If it were dropped for such a change, its jobs would stay reserved.
+                let request = self.request(&offer.borrow_and_update(), &capacity);
+                self.ask(request, &mut offer).await;
             }
-            let latest = now + OFFERS_INTERVAL;
-            let opening = lock(&load.pacer).next_opening(now);
-            retry_at = Some(opening.map_or(latest, |time| time.min(latest)));
         }
     }
 
-    fn ready_count(&self, tool: &str) -> u64 {
-        let group = &self.attempts.group;
-        // The row changes with every job, so it is in memory.
-        let read = || group.store.row(&RowKey::ToolJobs(tool.to_owned()));
-        match group.index.has_ready_jobs_of(tool).then(read) {
-            Some(Ok(Some(Row::ToolJobs(jobs)))) => jobs.ready,
-            _ => 0,
+    fn request(&self, offer: &PoolOffer, capacity: &JobCapacity) -> FindJobsRequest {
+        let offered = |tool: &ToolOffer| OfferedTool {
+            name: tool.name.clone(),
+            is_default: tool.is_default,
+            running_max: tool.running_max,
+            rate_runs: tool.rate.map_or(0, |rate| rate.runs),
+            rate_window_ms: tool.rate.map_or(0, |rate| rate.window_ms),
+            shares: *capacity.quick_tools.get(&tool.name).unwrap_or(&SLOT_SHARES),
+            streams: tool.streams,
+        };
+        let limits = |pool| lock(&self.window_of(&offer.name)).limits(pool, Instant::now());
+        FindJobsRequest {
+            node_id: self.attempts.group.node,
+            pool: offer.name.clone(),
+            tools: offer.tools.iter().map(offered).collect(),
+            room: capacity.shares,
+            limits: capacity.large.map(limits),
         }
     }
 
-    /// Send one request and start its jobs, unless the offer changes first. Returns `key`.
+    /// Send one request and start its jobs, unless the offer changes first.
     async fn ask(
-        self: Arc<Self>,
-        key: RequestKey,
+        self: &Arc<Self>,
         request: FindJobsRequest,
-        mut offer: watch::Receiver<PoolOffer>,
-    ) -> RequestKey {
+        offer: &mut watch::Receiver<PoolOffer>,
+    ) {
         let leader = &self.attempts.group.leader;
         let found = tokio::select! {
             biased;
             found = runtime::timeout(FIND_TIMEOUT, leader.find_jobs(request.clone())) => found,
-            Ok(()) = offer.changed() => return key,
+            Ok(()) = offer.changed() => return,
         };
         let rows = match found {
             Ok(Some(found)) => self.ready_rows(found).await,
@@ -281,12 +228,11 @@ impl<W: Workers> Search<W> {
         };
         let Some(rows) = rows else {
             runtime::sleep(RETRY_PAUSE).await;
-            return key;
+            return;
         };
         for row in rows {
             self.start(row, &request).await;
         }
-        key
     }
 
     /// The rows of the suggested jobs that are still ready; `None` if this node cannot read them now.
@@ -316,17 +262,16 @@ impl<W: Workers> Search<W> {
 
     /// Returns the claim for the job that a command submits, and runs the job if that claim is accepted.
     fn start_eagerly(self: Arc<Self>, command: &Command) -> Option<(Command, ClaimReply)> {
-        let may_overtake = |pool: &str, tool: &str| self.may_overtake(pool, tool);
-        let (attempt, hold, reservation) =
-            self.attempts.reserve_for_submit(command, may_overtake)?;
+        let (attempt, hold, reservation) = self.attempts.reserve_for_submit(command)?;
         let permit = self.permits.clone().try_acquire_owned().ok()?;
         let claim = Command::from_node(self.attempts.group.node, eager::claim(&attempt));
         let job = &attempt.job;
-        let load = JobLoad::new(self.load_of(&job.pool), job.row.tool.clone(), SLOT_SHARES);
+        let load = JobLoad::new(self.window_of(&job.pool), SLOT_SHARES);
         let (reply, outcome) = oneshot::channel();
+        let eager = Claim::Eager(outcome, Instant::now());
         runtime::spawn(self.halt.clone().run_until_cancelled_owned(async move {
             self.attempts
-                .drive(attempt, hold, reservation, Claim::Eager(outcome), load)
+                .drive(attempt, hold, reservation, eager, load)
                 .await;
             drop(permit);
         }));
@@ -354,7 +299,7 @@ impl<W: Workers> Search<W> {
         let Some(reservation) = self.attempts.workers.reserve(&job) else {
             return;
         };
-        let load = JobLoad::new(self.load_of(&job.pool), tool.name.clone(), tool.shares);
+        let load = JobLoad::new(self.window_of(&job.pool), tool.shares);
         let search = self.clone();
         runtime::spawn(self.halt.clone().run_until_cancelled_owned(async move {
             search.attempts.take(job, reservation, load).await;

@@ -1,10 +1,9 @@
 //! What the runner needs from the rest of its node. The daemon implements it with its pools, the simulation with tasks.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use snakepit_machine::{JobRow, JobRules, Rate};
+use snakepit_proto::capacity::JobCapacity;
 use tokio_util::sync::CancellationToken;
 
 /// Runs the attempts of this node, and owns their slots.
@@ -21,7 +20,7 @@ pub trait Workers: Send + Sync + 'static {
     fn offers(&self) -> Vec<PoolOffer>;
 
     /// Wait until a pool can take more jobs. The runner also asks again several times a second.
-    fn capacity(&self, pool: &str) -> impl Future<Output = Capacity> + Send;
+    fn capacity(&self, pool: &str) -> impl Future<Output = JobCapacity> + Send;
 
     /// Whether a pool could start a job right now. Only then can a job start eagerly, in the log entry that submits it.
     fn has_free_slot(&self, pool: &str) -> bool;
@@ -52,28 +51,6 @@ pub trait Reservation: Send + 'static {
 
     /// Let calls use the slot, because the job will not run soon. The node takes no other job in its place yet.
     fn free_slot(&mut self);
-}
-
-/// How many more jobs a pool can take.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Capacity {
-    /// The free capacity. A slot has 32 shares.
-    pub shares: u32,
-    /// The shares of one job, for tools whose jobs need less than a slot.
-    pub quick_tools: BTreeMap<String, u32>,
-    /// The free capacity for each tool that must leave a part of it to others.
-    pub large_tools: BTreeMap<String, u32>,
-    /// `None` if the pool's backlogs aren't paced.
-    pub pacing: Option<Pacing>,
-}
-
-/// What the runner must know to claim a backlog no faster than a pool keeps up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pacing {
-    /// The shares that each tool may always hold.
-    pub floor: u32,
-    /// How long jobs have recently waited inside the workers.
-    pub worker_lag: Duration,
 }
 
 /// A pool of this node that takes jobs.

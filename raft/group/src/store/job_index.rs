@@ -11,6 +11,7 @@ use snakepit_storage::StateStorage;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::job_usage::{ClusterUsage, PoolId, Usage};
 use super::job_watch::JobWatchers;
 use crate::runtime::{self, Instant, lock};
 
@@ -60,8 +61,7 @@ pub(crate) struct JobIndex {
 struct Known {
     /// The attempts of all nodes, by call id. The slots of the cluster limit their number.
     attempts: BTreeMap<String, Arc<AttemptRow>>,
-    /// Their number on each node.
-    loads: BTreeMap<u64, usize>,
+    usage: ClusterUsage,
     /// The tools that have ready jobs.
     ready_tools: BTreeSet<String>,
     /// The slots that eager starts have taken since the finder last asked, by node and pool.
@@ -83,17 +83,9 @@ struct Held {
 }
 
 impl Known {
-    fn add_attempt(&mut self, call_id: String, row: Arc<AttemptRow>) {
-        let node = row.node;
-        if self.attempts.insert(call_id, row).is_none() {
-            *self.loads.entry(node).or_default() += 1;
-        }
-    }
-
     fn end_attempt(&mut self, call_id: &str) {
-        if let Some(row) = self.attempts.remove(call_id) {
-            self.loads.entry(row.node).and_modify(|load| *load -= 1);
-        }
+        self.attempts.remove(call_id);
+        self.usage.remove(call_id);
         if let Some(held) = self.held.get(call_id) {
             held.ended.cancel();
             if held.released.is_some() {
@@ -102,8 +94,15 @@ impl Known {
         }
     }
 
-    fn stop_attempt(&self, job: &JobRow) {
-        if let Some(held) = job.attempt_id().and_then(|id| self.held.get(id)) {
+    /// Follow the row of a job whose attempt, if it has one, was already added.
+    fn update_job(&mut self, job: &JobRow) {
+        let Some(call_id) = job.attempt_id() else {
+            return;
+        };
+        if let Some(attempt) = self.attempts.get(call_id) {
+            self.usage.add(call_id, attempt, job);
+        }
+        if let Some(held) = self.held.get(call_id).filter(|_| job.is_stopped()) {
             held.stopped.cancel();
         }
     }
@@ -136,11 +135,10 @@ impl JobIndex {
 
     /// Begin again, because a snapshot has replaced the rows.
     pub(crate) fn reload(&self, store: &impl StateStorage) -> io::Result<()> {
-        let (mut attempts, mut stopped) = (BTreeMap::new(), Vec::new());
+        let (mut attempts, mut jobs) = (BTreeMap::new(), Vec::new());
         for (call_id, ..) in store.attempts()? {
             if let Some(Row::Attempt(row)) = store.row(&RowKey::Attempt(call_id.clone()))? {
-                let job = open_job(store, &row.session_id, &row.name)?;
-                stopped.extend(job.filter(|job| job.is_stopped()));
+                jobs.extend(open_job(store, &row.session_id, &row.name)?);
                 attempts.insert(call_id, row);
             }
         }
@@ -153,11 +151,9 @@ impl JobIndex {
                 known.end_attempt(&call_id);
             }
         }
-        for (call_id, row) in attempts {
-            known.add_attempt(call_id, row);
-        }
-        for job in &stopped {
-            known.stop_attempt(job);
+        known.attempts = attempts;
+        for job in &jobs {
+            known.update_job(job);
         }
         (known.timers_from, known.queue_changes) = (first_place(0), None);
         drop(known);
@@ -175,12 +171,9 @@ impl JobIndex {
             has_changed |= matches!(key, RowKey::Ready(_) | RowKey::Attempt(_) | RowKey::Pauses);
             match (key, row) {
                 (RowKey::Attempt(call_id), Some(Row::Attempt(row))) => {
-                    known.add_attempt(call_id.clone(), row.clone());
+                    known.attempts.insert(call_id.clone(), row.clone());
                 }
                 (RowKey::Attempt(call_id), _) => known.end_attempt(call_id),
-                (RowKey::Job(..), Some(Row::Job(job))) if job.is_stopped() => {
-                    known.stop_attempt(job)
-                }
                 (RowKey::ToolJobs(tool), Some(Row::ToolJobs(jobs))) if jobs.ready > 0 => {
                     known.ready_tools.insert(tool.clone());
                 }
@@ -196,6 +189,11 @@ impl JobIndex {
                     changes => *changes = None,
                 },
                 _ => {}
+            }
+        }
+        for (key, row) in rows {
+            if let (RowKey::Job(..), Some(Row::Job(job))) = (key, row) {
+                known.update_job(job);
             }
         }
         drop(known);
@@ -216,8 +214,17 @@ impl JobIndex {
     /// Whether this process claims or runs more jobs than any of these nodes runs.
     pub(crate) fn is_busier_than_any(&self, nodes: &[u64]) -> bool {
         let known = lock(&self.known);
-        let load = |node| known.loads.get(node).copied().unwrap_or(0);
+        let load = |node: &u64| -> usize {
+            let pools = known.usage.pools.iter().filter(|(pool, _)| pool.0 == *node);
+            pools.map(|(_, usage)| usage.jobs() as usize).sum()
+        };
         nodes.iter().any(|node| known.held.len() > load(node))
+    }
+
+    /// The jobs that a pool has claimed.
+    pub(crate) fn usage(&self, pool: &PoolId) -> Usage {
+        let usage = lock(&self.known).usage.pools.get(pool).cloned();
+        usage.unwrap_or_default()
     }
 
     /// On the leader: note that a pool uses a slot for an eager start, so its pending request for jobs has less room.

@@ -4,6 +4,7 @@
 
 pub(crate) mod convert;
 pub(crate) mod job_index;
+pub(crate) mod job_usage;
 pub(crate) mod job_watch;
 pub(crate) mod log;
 pub(crate) mod log_size;

@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use snakepit_machine::{Body, Commit, CommitJobs, EndAttempt, JobRules, SubmitJob};
+use snakepit_proto::capacity::JobCapacity;
 use snakepit_raft::{
-    Attempt, Capacity, Ending, Group, PoolOffer, ReadyJob, Reservation, Runner, Start, Stop,
-    ToolOffer, Workers,
+    Attempt, Ending, Group, PoolOffer, ReadyJob, Reservation, Runner, Start, Stop, ToolOffer,
+    Workers,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -123,11 +124,11 @@ impl Workers for Node {
         }]
     }
 
-    async fn capacity(&self, _: &str) -> Capacity {
+    async fn capacity(&self, _: &str) -> JobCapacity {
         drop(self.free.acquire().await);
-        Capacity {
+        JobCapacity {
             shares: 32 * self.free.available_permits() as u32,
-            ..Capacity::default()
+            ..JobCapacity::default()
         }
     }
 

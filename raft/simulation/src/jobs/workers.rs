@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use simulated_raft::simulation::{Bug, Process, is_planted, sleep, spawn, timeout};
 use simulated_raft::{
-    Attempt, Capacity, Ending, Group, Instant, PoolOffer, Proposed, ReadyJob, Reservation, Runner,
-    Start, Stop, ToolOffer, Workers,
+    Attempt, Ending, Group, Instant, PoolOffer, Proposed, ReadyJob, Reservation, Runner, Start,
+    Stop, ToolOffer, Workers,
 };
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::{
     Body, Command, Commit, CommitJobs, EndAttempt, Limits, Origin, RejectionKind, RowsExt as _,
     StartJob, SuspendWorkflow, Suspension, WaitJob,
 };
+use snakepit_proto::capacity::JobCapacity;
 use snakepit_storage::MemoryStateStore;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -90,12 +91,12 @@ impl Workers for NodeWorkers {
         }]
     }
 
-    async fn capacity(&self, _: &str) -> Capacity {
+    async fn capacity(&self, _: &str) -> JobCapacity {
         drop(self.shares.acquire_many(SHARES).await);
-        Capacity {
+        JobCapacity {
             shares: self.shares.available_permits() as u32 / SHARES * SHARES,
             quick_tools: [(Tool::Count.name().into(), SHARES / 4)].into(),
-            ..Capacity::default()
+            ..JobCapacity::default()
         }
     }
 

@@ -1,8 +1,8 @@
 //! A model test of the whole scheduler: the real placement, pools, job runner and job log of three nodes, with fake workers.
 //!
 //! Ann's calls time out or are cancelled, and her jobs hang or crash their worker. Bob's work is healthy. Every call must be
-//! answered, all of Bob's jobs must succeed, no timer may fire early, and `checks` must hold throughout. Three seeds in
-//! nine run a `backlog` instead.
+//! answered, all of Bob's jobs must succeed, no timer may fire early, and `checks` must hold throughout. Half of the
+//! seeds run a `backlog` instead.
 
 mod backlog;
 mod calls;
@@ -26,7 +26,7 @@ use snakepit_pool::model::{self, FOREVER, Tool, Work};
 use self::calls::Call;
 use self::node::{Clock, Node};
 use self::runner::{Job, Jobs, NodeWorkers};
-use crate::clients::{create, propose};
+use crate::clients::{create, propose, propose_as};
 use crate::world::{self, Report, World, lock};
 
 const fn ms(milliseconds: u64) -> Duration {
@@ -61,10 +61,11 @@ enum Action {
 /// Run one seed to its end.
 pub async fn run(seed: u64) -> Result<Report, String> {
     let pools = [(1, 1), (4, 1), (1, 8), (2, 8), (1, 100), (1, 256)];
-    let Some(pool) = pools.get(seed as usize % 9) else {
-        let kind = backlog::KINDS[seed as usize % 3];
+    let number = seed as usize % (pools.len() + backlog::SCENARIOS.len());
+    let Some(pool) = pools.get(number) else {
+        let (kind, owner) = backlog::SCENARIOS[number - pools.len()];
         let cluster = Cluster::start(seed, backlog::POOL, kind == backlog::Kind::Streams).await?;
-        backlog::run(&cluster, kind).await?;
+        backlog::run(&cluster, kind, owner).await?;
         return Ok(report(&cluster, 0));
     };
     let cluster = Cluster::start(seed, *pool, false).await?;
@@ -224,8 +225,8 @@ impl Cluster {
         perform.boxed()
     }
 
-    /// Submit jobs of one user in one command.
-    async fn submit(&self, jobs: &[Job], delay_ms: u64) -> Result<(), String> {
+    /// Submit jobs of one session in one command.
+    async fn submit(&self, principal: &str, jobs: &[Job], delay_ms: u64) -> Result<(), String> {
         lock(&self.jobs).extend(jobs.iter().map(|job| (job.id(), job.clone())));
         let submit = |job: &Job| SubmitJob {
             name: job.name.clone(),
@@ -243,7 +244,7 @@ impl Cluster {
             submit: jobs.iter().map(submit).collect(),
             end: None,
         });
-        propose(&self.world, &jobs[0].id(), body)
+        propose_as(&self.world, principal, &jobs[0].id(), body)
             .await
             .ok_or("a submit is lost")??;
         Ok(())
@@ -252,7 +253,8 @@ impl Cluster {
     /// Submit a job, and check its outcome.
     async fn run_job(&self, job: Job, delay_ms: u64) -> Result<(), String> {
         let id = job.id();
-        self.submit(std::slice::from_ref(&job), delay_ms).await?;
+        self.submit(job.user, std::slice::from_ref(&job), delay_ms)
+            .await?;
         let state = self.world.machines()[&1].state.clone();
         loop {
             sleep(ms(100)).await;

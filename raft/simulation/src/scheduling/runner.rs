@@ -5,12 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use simulated_raft::simulation::timeout;
-use simulated_raft::{
-    Attempt, Capacity, Ending, Pacing, PoolOffer, ReadyJob, Start, Stop, ToolOffer, Workers,
-};
+use simulated_raft::{Attempt, Ending, PoolOffer, ReadyJob, Start, Stop, ToolOffer, Workers};
 use snakepit_machine::{Body, Commit, CommitJobs, EndAttempt, JobRules};
 use snakepit_pool::model::{RESERVATION_TIMEOUT, Tool, Work};
 use snakepit_pool::{CallError, JobTerms};
+use snakepit_proto::capacity::JobCapacity;
 use tokio::sync::oneshot;
 
 use super::node::Node;
@@ -51,7 +50,6 @@ pub(super) struct Reservation {
     node: Arc<Node>,
     key: u64,
     id: String,
-    tool: String,
     granted: oneshot::Receiver<()>,
 }
 
@@ -62,8 +60,7 @@ impl simulated_raft::Reservation for Reservation {
     }
 
     fn free_slot(&mut self) {
-        self.node
-            .update(|pool| pool.free_slot(self.key, &self.id, &self.tool));
+        self.node.update(|pool| pool.free_slot(self.key, &self.id));
     }
 }
 
@@ -107,18 +104,10 @@ impl Workers for NodeWorkers {
         }))
     }
 
-    async fn capacity(&self, _: &str) -> Capacity {
+    async fn capacity(&self, _: &str) -> JobCapacity {
         loop {
             if let Some(capacity) = self.node.read(|pool| pool.job_capacity()) {
-                return Capacity {
-                    shares: capacity.shares,
-                    quick_tools: capacity.quick_tools,
-                    large_tools: capacity.large_tools,
-                    pacing: capacity.pacing_floor.map(|floor| Pacing {
-                        floor,
-                        worker_lag: capacity.worker_lag,
-                    }),
-                };
+                return capacity;
             }
             self.node.job_left.notified().await;
         }
@@ -136,7 +125,6 @@ impl Workers for NodeWorkers {
             node,
             key,
             id,
-            tool: ready.row.tool.clone(),
             granted,
         })
     }

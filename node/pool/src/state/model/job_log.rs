@@ -1,7 +1,8 @@
 //! The rules of the job log and the steps of the runner, without Raft.
 
+use snakepit_proto::capacity::SLOT_SHARES;
+
 use super::*;
-use crate::job::SLOT_SHARES;
 use crate::state::JOB_WAIT_MAX;
 
 /// The limit of lost attempts.

@@ -1,9 +1,10 @@
 //! The model of one pool, for a caller that owns the clock and the job log.
 
+use snakepit_proto::capacity::JobCapacity;
+
 use super::*;
 pub use super::{Answer, FOREVER, TOOLS, Tool, Work};
 use crate::call::Load;
-use crate::job::JobCapacity;
 
 /// How long a reservation waits for its slot.
 pub const RESERVATION_TIMEOUT: Duration = crate::state::JOB_WAIT_MAX;
@@ -119,8 +120,8 @@ impl Node {
         (key, granted)
     }
 
-    pub fn free_slot(&mut self, key: u64, id: &str, tool: &str) {
-        self.0.state.free_slot(key, id, tool, self.0.now);
+    pub fn free_slot(&mut self, key: u64, id: &str) {
+        self.0.state.free_slot(key, id, self.0.now);
     }
 
     pub fn release(&mut self, key: u64) {

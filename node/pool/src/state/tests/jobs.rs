@@ -83,7 +83,7 @@ fn a_reservation_waits_for_a_slot_and_keeps_it_for_its_job() {
 fn a_job_that_frees_its_slot_keeps_its_capacity() {
     let mut bench = Bench::new(1, 1, 4);
     let (key, _) = bench.reserve(terms(false));
-    bench.update(|state, now| state.free_slot(key, "job", "echo", now));
+    bench.update(|state, now| state.free_slot(key, "job", now));
     assert_eq!((bench.state.free(), bench.free_shares()), (1, 0));
     bench.update(|state, now| state.release(key, now));
     assert_eq!(bench.free_shares(), 32);
@@ -323,7 +323,7 @@ fn a_durable_tool_runs_only_as_a_job() {
 }
 
 #[test]
-fn a_tool_leaves_a_twentieth_of_a_large_pool_unless_the_reserve_is_explicit() {
+fn a_large_pool_is_short_of_slots_at_95_percent_unless_its_reserve_is_explicit() {
     for (slots, explicit, expected) in [
         (19, None, 18),
         (20, None, 18),
@@ -339,22 +339,11 @@ fn a_tool_leaves_a_twentieth_of_a_large_pool_unless_the_reserve_is_explicit() {
         });
         bench.join_with(1, slots, slots, &["echo", "chat"]);
         let is_limited = slots >= 20 && explicit.is_none();
-        assert_eq!(bench.state.pacing_floor().is_some(), is_limited);
-        let granted = (0..slots).filter(|_| bench.reserve(terms(false)).1.try_recv().is_ok());
-        assert_eq!(granted.count(), expected, "{slots} slots");
-        let starved = bench.state.tools_without_job_slots(bench.now);
-        assert_eq!(starved == [("echo".to_owned(), 0)], is_limited);
+        let capacity = bench.state.job_capacity(bench.now).unwrap();
+        assert_eq!(capacity.large.is_some(), is_limited);
+        while bench.state.tools_without_job_slots(bench.now).is_empty() {
+            bench.reserve(terms(false)).1.try_recv().unwrap();
+        }
+        assert_eq!(bench.state.job_count(), expected, "{slots} slots");
     }
-}
-
-#[test]
-fn a_second_backlog_leaves_the_last_slot() {
-    let mut bench = Bench::new(0, 0, 0);
-    bench.change_settings(|settings| settings.slots = 200);
-    bench.add_worker(1, 200, 200);
-    for key in 0..189 {
-        bench.update(|state, now| state.free_slot(key, "job", "first", now));
-    }
-    let granted = (0..10).filter(|_| bench.reserve(terms(false)).1.try_recv().is_ok());
-    assert_eq!(granted.count(), 9);
 }

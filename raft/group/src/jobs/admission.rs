@@ -1,0 +1,169 @@
+//! Decides whether a job may start in a pool, and otherwise says why. There is no I/O or clock here.
+//!
+//! The leader asks before it suggests a job, a node before an eager start, and the daemon to explain a ready job.
+
+use super::tuning::{BACKLOG_MIN, PRINCIPAL_RATIO, TOOL_RATIO, USER_RATIO};
+use crate::store::job_usage::Held;
+
+/// Why a ready job doesn't start. The later the variant, the closer the job is to starting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WaitReason {
+    /// Jobs are paused.
+    Paused,
+    /// Its tool runs as many jobs as it allows.
+    RunningMax,
+    /// Its tool has used up its rate limit.
+    Rate,
+    /// Jobs have no free slot.
+    Slots,
+    /// The free slots are left to principals and tools that hold fewer.
+    Reserve,
+    /// It is part of a backlog, which starts only as fast as the node keeps up.
+    Congestion,
+}
+
+impl WaitReason {
+    /// Its label in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Paused => "paused",
+            Self::RunningMax => "running_max",
+            Self::Rate => "rate",
+            Self::Slots => "slots",
+            Self::Reserve => "reserve",
+            Self::Congestion => "congestion",
+        }
+    }
+}
+
+/// A job's tool, in the whole cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ToolState {
+    /// How many more jobs its `running_max` allows, if it has one.
+    pub running_left: Option<u64>,
+    /// The same for its rate limit.
+    pub rate_left: Option<u64>,
+    /// The number of its ready jobs.
+    pub ready: u64,
+    /// Whether it returns a stream.
+    pub streams: bool,
+    /// The part of a slot that one of its jobs takes.
+    pub shares: u32,
+}
+
+/// A pool on one node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PoolState {
+    /// Whether jobs are paused there.
+    pub is_paused: bool,
+    /// The free slots that jobs may use.
+    pub free_slots: u32,
+    /// Whether it has a reserve and a congestion window.
+    pub limits_backlogs: bool,
+    /// The shares that are left in that window.
+    pub window_left: u32,
+    /// The shares that each tool may hold regardless of the window.
+    pub floor: u32,
+}
+
+/// Whether one more job may start in a pool, where its tool, its user and its principal already hold some slots.
+pub fn admit(tool: &ToolState, pool: &PoolState, held: Held) -> Result<(), WaitReason> {
+    // The readers of streams are waiting, and a busy node sends their items in batches, so running fewer would cost throughput.
+    let needs_window =
+        tool.ready >= BACKLOG_MIN && !tool.streams && held.tool * tool.shares >= pool.floor;
+    if pool.is_paused {
+        Err(WaitReason::Paused)
+    } else if tool.running_left == Some(0) {
+        Err(WaitReason::RunningMax)
+    } else if tool.rate_left == Some(0) {
+        Err(WaitReason::Rate)
+    } else if pool.free_slots == 0 {
+        Err(WaitReason::Slots)
+    } else if pool.limits_backlogs && pool.free_slots <= slots_to_leave(held) {
+        Err(WaitReason::Reserve)
+    } else if pool.limits_backlogs && needs_window && pool.window_left == 0 {
+        Err(WaitReason::Congestion)
+    } else {
+        Ok(())
+    }
+}
+
+/// Whoever holds more must leave more. So when a job ends in a full pool, its slot goes to somebody who holds fewer.
+fn slots_to_leave(held: Held) -> u32 {
+    let for_first_job = |tool: u32, user: u32| (tool / TOOL_RATIO).max(user / USER_RATIO);
+    match held.principal {
+        0 => for_first_job(held.tool, held.user),
+        // Afterwards, another principal must still be able to start its first job.
+        jobs => 1 + for_first_job(held.tool + 1, held.user + 1).max(jobs / PRINCIPAL_RATIO),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+    use crate::store::job_usage::Usage;
+
+    /// Whether a pool that keeps one slot for calls admits a job.
+    fn admits(slots: u32, usage: &Usage, tool: &str, principal: &str) -> bool {
+        let pool = PoolState {
+            free_slots: slots - 1 - usage.jobs(),
+            limits_backlogs: true,
+            ..PoolState::default()
+        };
+        admit(&ToolState::default(), &pool, usage.held(tool, principal)).is_ok()
+    }
+
+    /// Start jobs of `batch` until one must wait. `principal` gets the number of each.
+    fn fill(slots: u32, principal: impl Fn(u32) -> String) -> Usage {
+        let mut usage = Usage::default();
+        while admits(slots, &usage, "batch", &principal(usage.jobs())) {
+            usage.count("batch", &principal(usage.jobs()), 1);
+        }
+        usage
+    }
+
+    #[test]
+    fn one_backlog_gets_95_percent() {
+        for (slots, expected) in [(20, 18), (21, 19), (40, 37), (100, 94), (200, 189)] {
+            assert_eq!(fill(slots, |_| "ann".into()).jobs(), expected);
+        }
+    }
+
+    #[test]
+    fn a_backlog_leaves_room_for_the_first_job_of_another_principal() {
+        for seed in 0..100 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let (slots, mut usage) = (random.random_range(20..400), Usage::default());
+            for _ in 0..2 * slots {
+                let tool = ["batch", "other"][usize::from(random.random_ratio(1, 5))];
+                let principal = ["app/ann", "app/carl", "dora"][random.random_range(0..3)];
+                if admits(slots, &usage, tool, principal) {
+                    usage.count(tool, principal, 1);
+                    let is_first = usage.held(tool, principal).principal == 1;
+                    let neighbour = format!("{principal}-2");
+                    for (tool, other) in [(tool, "bob"), (tool, &neighbour), ("chat", principal)] {
+                        assert!(
+                            is_first || admits(slots, &usage, tool, other),
+                            "seed {seed}"
+                        );
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn many_names_leave_room_for_other_tools_and_users() {
+        for slots in 40..300 {
+            let usage = fill(slots, |number| number.to_string());
+            assert!(admits(slots, &usage, "chat", "0"), "{slots} slots");
+        }
+        for slots in [100, 200, 400] {
+            let usage = fill(slots, |number| format!("app/{number}"));
+            assert!(admits(slots, &usage, "batch", "bob"), "{slots} slots");
+        }
+    }
+}

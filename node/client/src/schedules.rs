@@ -25,7 +25,7 @@ snakepit_machine::text_enum! {
         Pending = "pending",
         /// It never fires, because `snakepit dev` runs its pool.
         Dev = "dev",
-        /// The caller may not read its session.
+        /// The caller may not read its session, or the cluster has no quorum.
         Unknown = "unknown",
     }
 }
@@ -95,7 +95,7 @@ impl Client {
         let variables = match self.get_variables(&session_id, &names).await {
             Ok(variables) => Some(variables.value),
             Err(ClientError::NotFound(_)) => Some(BTreeMap::new()),
-            Err(ClientError::Denied(_)) => None,
+            Err(ClientError::Denied(_) | ClientError::Unavailable(_)) => None,
             Err(error) => return Err(error),
         };
         let value = |name: String| Some(variables.as_ref()?.get(&name)?.value.clone());

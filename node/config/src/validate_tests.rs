@@ -205,6 +205,16 @@ fn pools_have_unique_names_and_valid_settings() {
 }
 
 #[test]
+fn a_pool_of_one_node_has_no_schedules() {
+    let definition = r#"{"adapter": "a", "schedules": {"a": {"tool": "t", "cron": "@daily"}}}"#;
+    let pool = crate::parse_pool("p", definition).unwrap();
+    assert_eq!(
+        messages(|settings| settings.pools = vec![pool]),
+        ["pool[0].schedules is set, but schedules belong to the whole cluster"]
+    );
+}
+
+#[test]
 fn labels_are_checked() {
     let invalid = messages(|settings| {
         settings.node.labels.insert("a b".into(), "x".into());

@@ -169,6 +169,7 @@ impl Planner<'_> {
         let must_wait = cursor.last_state == Cursor::OPEN || self.rows.pauses()?.all;
         let mut submit = Vec::new();
         if (is_paused || !must_wait)
+            && cursor.next_ms <= self.now_ms
             && let Some(due_ms) = cron::last_run_ms(&cursor.cron, cursor.after_ms, self.now_ms)
         {
             cursor.after_ms = due_ms;
@@ -247,6 +248,7 @@ fn parse<T: DeserializeOwned>(value: Option<Value>) -> Option<T> {
 
 fn set_cursor(schedule: &str, mut cursor: Cursor) -> VariableChange {
     cursor.version += 1;
+    cursor.next_ms = cron::next_run_ms(&cursor.cron, cursor.after_ms).unwrap_or(u64::MAX);
     set(
         session::cursor_variable(schedule),
         Value::Map(json!(cursor).to_string()),

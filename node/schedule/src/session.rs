@@ -27,6 +27,8 @@ pub struct Cursor {
     pub cron: String,
     /// Only later due times can still run.
     pub after_ms: u64,
+    /// The first of those times. Storing it saves parsing the expression and its time zone at every tick.
+    pub next_ms: u64,
     /// The name of the last run; empty if there was none.
     pub last_job: String,
     /// [`Self::OPEN`], or the state in which that run has ended. It outlasts the job's retention.

@@ -23,8 +23,8 @@ use crate::failure::{Failure, check_length};
 use crate::replica::job_effects::JobEffect;
 use crate::request::RequestContext;
 
-/// Whether workers offer a tool, which is the first argument, in a pool.
-type IsOffered<'a> = &'a (dyn Fn(&str, &str) -> bool + Sync);
+/// Whether a job's pool has dropped the job's tool, and has the given one.
+type IsRenamed<'a> = &'a (dyn Fn(&JobRow, &str) -> bool + Sync);
 
 /// What a retry would do.
 struct Retry {
@@ -41,7 +41,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
         request: &RerunJobRequest,
-        is_offered: IsOffered<'_>,
+        is_renamed: IsRenamed<'_>,
     ) -> Result<u64, Failure> {
         let (replica, session_id) = (&self.replica, &request.session_id);
         check_job_name(&request.name)?;
@@ -49,7 +49,7 @@ impl Jobs {
         // this attempt fail. So look for a stored answer both before resubmitting and after a rejection.
         let (index, answer) = match replica.stored_answer(context, session_id).await? {
             Some(stored) => stored,
-            None => match self.propose_retry(context, request, is_offered).await {
+            None => match self.propose_retry(context, request, is_renamed).await {
                 Err(refusal @ Failure::Rejected(_)) => {
                     let stored = replica.stored_answer(context, session_id).await?;
                     stored.ok_or(refusal)?
@@ -160,7 +160,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
         request: &RerunJobRequest,
-        is_offered: IsOffered<'_>,
+        is_renamed: IsRenamed<'_>,
     ) -> Result<u64, Failure> {
         let replica = &self.replica;
         let retry = self.prepare_retry(context, request).await?;
@@ -176,7 +176,7 @@ impl Jobs {
         let Retry { job, cut, .. } = retry;
         let resubmit = match job.state().is_open() {
             true => None,
-            false => Some(self.resubmission(context, &job, is_offered).await?),
+            false => Some(self.resubmission(context, &job, is_renamed).await?),
         };
         let (index, _) = match (cut, resubmit) {
             (Some(cut), resubmit) => {
@@ -210,7 +210,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
         job: &JobRow,
-        is_offered: IsOffered<'_>,
+        is_renamed: IsRenamed<'_>,
     ) -> Result<SubmitJob, Failure> {
         let (replica, position) = (&self.replica, job.submitted);
         let submitted = replica
@@ -224,8 +224,8 @@ impl Jobs {
             template.metadata.insert(SERIAL_GUESS.into(), String::new());
         }
         // If a schedule's tool was renamed, its run would wait forever under the old name.
-        let renamed_tool = current_tool(&replica.state.rows(), job)?
-            .filter(|tool| is_offered(tool, &job.pool) && !is_offered(&job.tool, &job.pool));
+        let renamed_tool =
+            current_tool(&replica.state.rows(), job)?.filter(|tool| is_renamed(job, tool));
         Ok(SubmitJob {
             name: submitted.name,
             replace: Replace::EndedAt(job.position),

@@ -5,7 +5,7 @@ use std::slice;
 
 use snakepit_client::{JobFilter, JobId};
 use snakepit_machine::{
-    Body, Commit, CommitJobs, JobRows as _, JobState, PauseJobs, StopOutcome, SubmitJob,
+    Body, Commit, CommitJobs, JobRow, JobRows as _, JobState, PauseJobs, StopOutcome, SubmitJob,
 };
 use snakepit_proto::bridge::WatchVariablesRequest;
 use snakepit_proto::session::*;
@@ -125,9 +125,9 @@ pub(crate) async fn rerun_job(
 ) -> Reply<RetryJobResponse> {
     let (jobs, context) = (&scope.node.jobs, &scope.context);
     request.session_id = jobs.resolve_session(context, &request.session_id).await?;
-    let is_offered = |tool: &str, pool: &str| scope.node.catalog.specs(tool, pool).next().is_some();
+    let is_renamed = |job: &JobRow, tool: &str| scope.node.catalog.is_renamed(job, tool);
     Ok((
-        jobs.retry_job(context, &request, &is_offered).await?,
+        jobs.retry_job(context, &request, &is_renamed).await?,
         RetryJobResponse {},
     ))
 }

@@ -1,13 +1,25 @@
-//! Checks that a pool's schedules can run, before its settings take effect. `runner::schedules` runs them.
+//! Checks a pool's schedules against the cluster and the pool's tools. `runner::schedules` runs them.
 
-use snakepit_machine::{RowsExt as _, SCHEDULES_SINCE};
+use snakepit_machine::{JobRow, RowsExt as _, SCHEDULES_SINCE};
 use snakepit_pool::PoolSettings;
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_schedule::{Schedules, session};
 
+use super::Catalog;
+use super::placement::candidates;
 use crate::failure::Failure;
 use crate::jobs::arguments::format_names;
 use crate::replica::Replica;
+
+impl Catalog {
+    /// Whether a job's pool has `new_tool` but no longer the job's tool. One node is enough, because just after a rollout,
+    /// the reports of the others still describe the old release.
+    pub(crate) fn is_renamed(&self, job: &JobRow, new_tool: &str) -> bool {
+        let [old, new] = [&*job.tool, new_tool].map(|tool| candidates(self, tool, &job.pool));
+        new.iter()
+            .any(|new| old.iter().all(|old| old.node != new.node))
+    }
+}
 
 /// Creates the session of a pool's schedules, if it has any. Schedules never count from before their session's creation,
 /// so this must precede the change of the settings. Fails if a member is too old, or if an ordinary session has the id.

@@ -2,14 +2,14 @@
 //! runs that become due, and `law` checks the log.
 //!
 //! Every node proposes the real plans, and late, as if all of them were deposed leaders. No workers exist, so a run stays
-//! open until the operator cancels it.
+//! open until the operator cancels it. `--bug IgnoreSeen` drops the conditions of their commits.
 
 mod law;
 
 use std::time::Duration;
 
 use futures_util::future::join;
-use simulated_raft::simulation::{sleep, spawn};
+use simulated_raft::simulation::{Bug, is_planted, sleep, spawn};
 use simulated_raft::{Consistency, Instant};
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::{
@@ -76,7 +76,12 @@ fn plan_on(world: &World, id: u64, now_ms: u64) -> Vec<Command> {
     state.read(|rows| {
         let pool = rows.pool(POOL).ok().flatten();
         let bodies = pool.and_then(|pool| plan(rows, &pool, tick, &|_| Some(false)).ok());
-        let commands = bodies.into_iter().flatten().filter_map(|body| {
+        let commands = bodies.into_iter().flatten().filter_map(|mut body| {
+            if is_planted(Bug::IgnoreSeen)
+                && let Body::CommitJobs(run) = &mut body
+            {
+                run.commit.seen.clear();
+            }
             let origin = Origin::default();
             let mut command = Command { origin, body };
             prepare(rows, &limits, &mut command, Time::Any).ok()?;

@@ -46,6 +46,9 @@ def _definition(project: Project, settings: Settings) -> dict[str, Any]:
     definition["cwd"] = str(project.dir / definition.get("cwd", ""))
     if (project.dir / ".env").is_file():
         definition["env_file"] = str(project.dir / ".env")
+    if definition.get("schedules"):
+        # As under `snakepit dev`, nodes then validate and list the schedules, but never fire them.
+        definition["labels"] = {**definition.get("labels", {}), "snakepit.dev": "true"}
     env = definition["env"] = dict(definition.get("env", {}))
     # As in a deployed pool, sets have the same order in all workers, also after a restart.
     env["_SNAKEPIT_HASH_SEED"] = str(zlib.crc32(bytes(project.dir)))

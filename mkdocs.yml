@@ -62,6 +62,7 @@ nav:
       - Tools: docs/guides/tools.md
       - Jobs: docs/guides/jobs.md
       - Workflows: docs/guides/workflows.md
+      - Schedules: docs/guides/schedules.md
       - Stream, stop and watch jobs: docs/guides/streaming.md
       - Recipes: docs/guides/recipes.md
       - Testing: docs/guides/testing.md

@@ -227,6 +227,15 @@ def test_dev_reloads_code_and_keeps_sessions(dev: Dev) -> None:
     assert "`snakepit cluster down --dir .snakepit`" in run(dev.folder, "dev").stderr
 
 
+def test_dev_lists_schedules_without_firing_them(dev: Dev) -> None:
+    edit(dev.manifest, "[tool.snakepit]", '[tool.snakepit]\nschedules.a = { tool = "gret", cron = "@daily" }')
+    dev.start()
+    dev.expect("warning: schedule a names the tool gret", "serving chat")
+    edit(dev.manifest, "gret", "greet")
+    dev.expect("schedule a (@daily) fires only when deployed", "serving chat")
+    assert dev.ask("pool", "show", "chat")["schedules"][0]["state"] == "dev"
+
+
 def test_dev_recovers_from_a_broken_start_and_follows_the_settings(dev: Dev) -> None:
     edit(dev.manifest, "[tool.snakepit]", "[tool.snakepit")
     edit(dev.tools, "import time", "import time, missing_package")

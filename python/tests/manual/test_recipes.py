@@ -5,6 +5,7 @@ from __future__ import annotations
 import runpy
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -109,6 +110,17 @@ def test_each_customer_has_their_own_pace(client, session, effects):
     wait_until(lambda: sorted(lines(effects / "sms")) == ["a", "z"])
     second, third = sorted(job.due_at for job in session.jobs(state="waiting"))
     assert (third - second).total_seconds() == pytest.approx(60, abs=0.01)
+
+
+def test_a_launched_run_outlives_a_change_of_its_schedule(session, recipes, effects):
+    (effects / "hold-invoice").touch()
+    recipes.set_billing_day(session, 1)
+    session.submit("launch_billing", start_at=datetime(2026, 3, 1, 6, tzinfo=UTC)).result(timeout_s=WAIT_S)
+    wait_until(lambda: lines(effects / "invoice"))
+    recipes.set_billing_day(session, 15)
+    (effects / "hold-invoice").unlink()
+    session.job("bill-20260301T0600").result(timeout_s=WAIT_S)
+    assert session.job("billing").status().due_at.day == 15
 
 
 def test_workflows_share_a_limited_tool(session):

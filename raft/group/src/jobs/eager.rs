@@ -2,9 +2,10 @@
 //! to the leader.
 //!
 //! The node needs a free slot, no ready job may be waiting for its pool, and it must be no busier than any other node.
+//! In a large pool, a few jobs may also overtake another tool's backlog, which leaves slots free on purpose.
 //! Nothing here waits, so submits are neither delayed nor reordered. A rejected claim leaves an ordinary job.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt as _;
 use snakepit_machine::{
@@ -15,7 +16,9 @@ use snakepit_storage::StateStorage as _;
 
 use super::admission::{PoolState, ToolState, admit};
 use super::attempt::{Attempts, start_job};
+use super::window::Window;
 use super::workers::{Attempt, PoolOffer, ReadyJob, Reservation as _, Start, ToolOffer, Workers};
+use crate::runtime::lock;
 use crate::store::job_index::Hold;
 use crate::store::job_usage::Held;
 
@@ -24,9 +27,10 @@ impl<W: Workers> Attempts<W> {
     pub(super) fn reserve_for_submit(
         &self,
         command: &Command,
+        window_of: impl Fn(&str) -> Arc<Mutex<Window>>,
     ) -> Option<(Attempt, Hold, W::Reservation)> {
         let submit = immediate_job(command)?;
-        let (pool, tool) = self.idle_pool(submit)?;
+        let (pool, tool) = self.idle_pool(submit, window_of)?;
         let row = JobRow {
             session_id: command.body.session_id().to_owned(),
             name: submit.name.clone(),
@@ -62,12 +66,17 @@ impl<W: Workers> Attempts<W> {
     }
 
     /// The pool that can run a job right now, without taking another job's slot or more than this node's share.
-    fn idle_pool(&self, job: &SubmitJob) -> Option<(PoolOffer, ToolOffer)> {
+    fn idle_pool(
+        &self,
+        job: &SubmitJob,
+        window_of: impl Fn(&str) -> Arc<Mutex<Window>>,
+    ) -> Option<(PoolOffer, ToolOffer)> {
         let (group, index) = (&self.group, &self.group.index);
         let mut others = group.leadership.members();
         others.retain(|node| *node != group.node);
+        let is_busier = index.is_busier_than_any(&others);
         if index.has_ready_jobs_of(&job.tool)
-            || index.is_busier_than_any(&others)
+            || (is_busier && !index.has_ready_jobs())
             || self.closing.is_cancelled()
             || !self.group.takes_jobs()
             || group.store.applied().ok()?.machine_version < EAGER_STARTS_SINCE
@@ -84,24 +93,26 @@ impl<W: Workers> Attempts<W> {
             return None;
         };
         let has_ready_jobs = |tool: &ToolOffer| index.has_ready_jobs_of(&tool.name);
-        let is_next = !pool.tools.iter().any(has_ready_jobs);
-        (is_next && self.admits_anybody(&pool.name)).then_some((pool, tool))
-    }
-
-    /// Only the leader weighs principals against each other. The state machine checks pauses and the tool's own limits.
-    fn admits_anybody(&self, pool: &str) -> bool {
-        let admits = |large: LargePool| {
-            let pool = PoolState {
-                free_slots: large.free_slots,
-                limits_backlogs: true,
-                ..PoolState::default()
-            };
-            let held = Held::all(large.slots - large.free_slots);
-            admit(&ToolState::default(), &pool, held).is_ok()
+        let overtakes = pool.tools.iter().any(has_ready_jobs);
+        let large = self.workers.capacity(&pool.name).now_or_never()?.large;
+        let is_next = match overtakes {
+            true => lock(&window_of(&pool.name)).is_minor(&job.tool, large?),
+            false => !is_busier,
         };
-        let capacity = self.workers.capacity(pool).now_or_never();
-        capacity.is_some_and(|it| it.large.is_none_or(admits)) && self.workers.has_free_slot(pool)
+        (is_next && large.is_none_or(admits_anybody) && self.workers.has_free_slot(&pool.name))
+            .then_some((pool, tool))
     }
+}
+
+/// Only the leader weighs principals against each other. The state machine checks pauses and the tool's own limits.
+fn admits_anybody(large: LargePool) -> bool {
+    let pool = PoolState {
+        free_slots: large.free_slots,
+        limits_backlogs: true,
+        ..PoolState::default()
+    };
+    let held = Held::all(large.slots - large.free_slots);
+    admit(&ToolState::default(), &pool, held).is_ok()
 }
 
 /// The job that a client's command submits, if there is only one, and it is due at once.

@@ -262,11 +262,13 @@ impl<W: Workers> Search<W> {
 
     /// Returns the claim for the job that a command submits, and runs the job if that claim is accepted.
     fn start_eagerly(self: Arc<Self>, command: &Command) -> Option<(Command, ClaimReply)> {
-        let (attempt, hold, reservation) = self.attempts.reserve_for_submit(command)?;
+        let (attempt, hold, reservation) = self
+            .attempts
+            .reserve_for_submit(command, |pool| self.window_of(pool))?;
         let permit = self.permits.clone().try_acquire_owned().ok()?;
         let claim = Command::from_node(self.attempts.group.node, eager::claim(&attempt));
         let job = &attempt.job;
-        let load = JobLoad::new(self.window_of(&job.pool), SLOT_SHARES);
+        let load = JobLoad::new(self.window_of(&job.pool), job.row.tool.clone(), SLOT_SHARES);
         let (reply, outcome) = oneshot::channel();
         let eager = Claim::Eager(outcome, Instant::now());
         runtime::spawn(self.halt.clone().run_until_cancelled_owned(async move {
@@ -299,7 +301,7 @@ impl<W: Workers> Search<W> {
         let Some(reservation) = self.attempts.workers.reserve(&job) else {
             return;
         };
-        let load = JobLoad::new(self.window_of(&job.pool), tool.shares);
+        let load = JobLoad::new(self.window_of(&job.pool), tool.name.clone(), tool.shares);
         let search = self.clone();
         runtime::spawn(self.halt.clone().run_until_cancelled_owned(async move {
             search.attempts.take(job, reservation, load).await;

@@ -8,6 +8,7 @@
 //!
 //! Amounts are in shares of a slot. There is no clock here: callers pass `now`.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ use crate::runtime::{Instant, lock};
 #[derive(Default)]
 pub(super) struct Window {
     size: u32,
-    /// What the pool's jobs take, from their reservation until their end is committed.
-    running: u32,
+    /// What each tool's jobs take, from their reservation until their end is committed.
+    running: BTreeMap<String, u32>,
     /// The longest acceptable delay. Any fast claim lowers it.
     target: Option<Duration>,
     /// Since when the delay has been too long although the window is at its floor.
@@ -45,9 +46,22 @@ struct Round {
 }
 
 impl Window {
-    fn record_start(&mut self, shares: u32) {
-        self.running += shares;
-        self.round.peak = self.round.peak.max(self.running);
+    fn record_start(&mut self, tool: &str, shares: u32) {
+        *self.running.entry(tool.to_owned()).or_default() += shares;
+        self.round.peak = self.round.peak.max(self.running.values().sum());
+    }
+
+    fn record_end(&mut self, tool: &str, shares: u32) {
+        match self.running.get_mut(tool) {
+            Some(running) if *running > shares => *running -= shares,
+            _ => _ = self.running.remove(tool),
+        }
+    }
+
+    /// Whether a tool runs fewer jobs than the others together, and than one request to the leader could bring.
+    pub(super) fn is_minor(&self, tool: &str, pool: LargePool) -> bool {
+        let own = self.running.get(tool).copied().unwrap_or(0);
+        own < floor_of(pool).min(self.running.values().sum::<u32>() - own)
     }
 
     fn record_claim(&mut self, time: Duration) {
@@ -59,12 +73,12 @@ impl Window {
 
     /// The limits for the pool's next request for jobs.
     pub(super) fn limits(&mut self, pool: LargePool, now: Instant) -> BacklogLimits {
-        let floor = pool.workers.max(2) * FLOOR_PER_WORKER * SLOT_SHARES;
+        let floor = floor_of(pool);
         if self.round.end.is_none_or(|end| now >= end) {
             self.resize(floor, pool.worker_lag, now);
             self.round = Round {
                 end: Some(now + self.round_time()),
-                peak: self.running,
+                peak: self.running.values().sum(),
                 ..Round::default()
             };
         }
@@ -104,16 +118,25 @@ impl Window {
     }
 }
 
+fn floor_of(pool: LargePool) -> u32 {
+    pool.workers.max(2) * FLOOR_PER_WORKER * SLOT_SHARES
+}
+
 /// A job counts towards its pool's window until this is dropped.
 pub(super) struct JobLoad {
     window: Arc<Mutex<Window>>,
+    tool: String,
     shares: u32,
 }
 
 impl JobLoad {
-    pub(super) fn new(window: Arc<Mutex<Window>>, shares: u32) -> Self {
-        lock(&window).record_start(shares);
-        Self { window, shares }
+    pub(super) fn new(window: Arc<Mutex<Window>>, tool: String, shares: u32) -> Self {
+        lock(&window).record_start(&tool, shares);
+        Self {
+            window,
+            tool,
+            shares,
+        }
     }
 
     pub(super) fn record_claim(&self, time: Duration) {
@@ -123,14 +146,12 @@ impl JobLoad {
 
 impl Drop for JobLoad {
     fn drop(&mut self) {
-        lock(&self.window).running -= self.shares;
+        lock(&self.window).record_end(&self.tool, self.shares);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
 
@@ -169,12 +190,12 @@ mod tests {
                 }
                 match done + 1 < commits {
                     true => _ = jobs.insert(next(), (start, done + 1)),
-                    false => window.running -= SLOT_SHARES,
+                    false => window.record_end("tool", SLOT_SHARES),
                 }
             }
             let size = (window.limits(POOL, now).window / SLOT_SHARES) as usize;
             for _ in jobs.len()..size.min(SLOTS) {
-                window.record_start(SLOT_SHARES);
+                window.record_start("tool", SLOT_SHARES);
                 jobs.insert(next(), (ms, 0));
             }
             assert!(jobs.len() >= FLOOR, "seed {seed}");
@@ -208,16 +229,27 @@ mod tests {
     }
 
     #[test]
+    fn a_tool_is_minor_below_the_others_and_the_floor() {
+        for (batch, chat, expected) in [(0, 0, false), (2, 1, true), (2, 2, false), (90, 16, false)]
+        {
+            let mut window = Window::default();
+            window.record_start("batch", batch * SLOT_SHARES);
+            window.record_start("chat", chat * SLOT_SHARES);
+            assert_eq!(window.is_minor("chat", POOL), expected, "{batch}, {chat}");
+        }
+    }
+
+    #[test]
     fn a_later_backlog_starts_at_the_floor_but_keeps_the_target() {
         let mut window = Window::default();
         window.record_claim(Duration::from_millis(2));
         let mut now = Instant::now();
         let mut round = |running, claim_ms: Option<u64>| {
-            window.record_start(running);
+            window.record_start("tool", running);
             if let Some(ms) = claim_ms {
                 window.record_claim(Duration::from_millis(ms));
             }
-            window.running = 0;
+            window.record_end("tool", running);
             now += WAIT_MAX;
             window.limits(POOL, now).window
         };

@@ -421,12 +421,9 @@ impl PoolSettings {
         }
     }
 
-    /// How many of these slots a backlog must leave to other work, besides `slots_for_calls`.
-    pub fn backlog_reserve(&self, slots: u32) -> u32 {
-        match self.slots_for_calls.0 {
-            Some(_) => 0,
-            None => slots / snakepit_proto::capacity::BACKLOG_RESERVE_RATIO,
-        }
+    /// Whether a node with this many slots keeps a reserve and a congestion window.
+    pub fn limits_backlogs(&self, slots: u32) -> bool {
+        self.slots_for_calls.0.is_none() && slots >= snakepit_proto::capacity::BACKLOG_RESERVE_RATIO
     }
 
     /// Whether workers are forked.

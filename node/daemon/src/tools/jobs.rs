@@ -340,7 +340,7 @@ impl Catalog {
             let pool = PoolState {
                 is_paused: pauses.covers(load.node),
                 free_slots: load.free.saturating_sub(for_calls),
-                limits_backlogs: !load.offer && settings.backlog_reserve(load.slots) > 0,
+                limits_backlogs: !load.offer && settings.limits_backlogs(load.slots),
                 ..PoolState::default()
             };
             let held = Held::all(load.slots.saturating_sub(load.free));

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use snakepit_proto::capacity::LargePool;
+use snakepit_proto::capacity::{BACKLOG_RESERVE_RATIO, LargePool};
 
 use crate::state::worker::HeldCall;
 use crate::state::{State, Worker};
@@ -41,8 +41,7 @@ impl State {
     /// External workers share their slots among all nodes, so one node cannot keep any free.
     fn limits_backlogs(&self) -> bool {
         let slots: usize = self.ready().map(|worker| worker.slots).sum();
-        self.settings.backlog_reserve(slots as u32) > 0
-            && !self.workers.iter().any(Worker::is_external)
+        self.settings.limits_backlogs(slots as u32) && !self.workers.iter().any(Worker::is_external)
     }
 
     /// The pool's load while `jobs` of `slots` are taken. None if it doesn't limit backlogs.
@@ -57,8 +56,8 @@ impl State {
 
     /// Whether jobs have no free slots, except for those that a backlog leaves to others.
     pub(super) fn is_short_of_job_slots(&self, now: Instant) -> bool {
-        let slots = self.offered_job_slots(now);
-        let reserve = self.settings.backlog_reserve(slots as u32 + 1).max(1) as usize;
-        !self.has_slot_for_job() || (self.limits_backlogs() && self.job_count() + reserve >= slots)
+        let (slots, jobs) = (self.offered_job_slots(now), self.job_count());
+        let reserve = 1 + (jobs / (BACKLOG_RESERVE_RATIO as usize - 1)).max(1);
+        !self.has_slot_for_job() || (self.limits_backlogs() && jobs + reserve >= slots)
     }
 }

@@ -68,9 +68,14 @@ pub struct PoolState {
 
 /// Whether one more job may start in a pool, where its tool, its user and its principal already hold some slots.
 pub fn admit(tool: &ToolState, pool: &PoolState, held: Held) -> Result<(), WaitReason> {
+    // A principal's first job skips the window, unless the backlog consists of such jobs.
+    let counted = match held.principal {
+        0 => held.principals,
+        _ => held.tool,
+    };
     // The readers of streams are waiting, and a busy node sends their items in batches, so running fewer would cost throughput.
     let needs_window =
-        tool.ready >= BACKLOG_MIN && !tool.streams && held.tool * tool.shares >= pool.floor;
+        tool.ready >= BACKLOG_MIN && !tool.streams && counted * tool.shares >= pool.floor;
     if pool.is_paused {
         Err(WaitReason::Paused)
     } else if tool.running_left == Some(0) {
@@ -90,7 +95,9 @@ pub fn admit(tool: &ToolState, pool: &PoolState, held: Held) -> Result<(), WaitR
 
 /// Whoever holds more must leave more. So when a job ends in a full pool, its slot goes to somebody who holds fewer.
 fn slots_to_leave(held: Held) -> u32 {
-    let for_first_job = |tool: u32, user: u32| (tool / TOOL_RATIO).max(user / USER_RATIO);
+    // The last slot is for a tool that has none, because all the running jobs may be waiting for it.
+    let for_first_job =
+        |tool: u32, user: u32| (tool / TOOL_RATIO).max(user / USER_RATIO).max(tool.min(1));
     match held.principal {
         0 => for_first_job(held.tool, held.user),
         // Afterwards, another principal must still be able to start its first job.
@@ -126,8 +133,15 @@ mod tests {
     }
 
     #[test]
-    fn one_backlog_gets_95_percent() {
-        for (slots, expected) in [(20, 18), (21, 19), (40, 37), (100, 94), (200, 189)] {
+    fn one_backlog_leaves_5_percent_and_at_least_two_slots() {
+        for (slots, expected) in [
+            (20, 17),
+            (32, 29),
+            (64, 59),
+            (40, 37),
+            (100, 94),
+            (200, 189),
+        ] {
             assert_eq!(fill(slots, |_| "ann".into()).jobs(), expected);
         }
     }
@@ -156,8 +170,28 @@ mod tests {
     }
 
     #[test]
+    fn a_full_window_holds_back_a_backlog_but_not_its_bystander() {
+        let pool = PoolState {
+            free_slots: 100,
+            limits_backlogs: true,
+            floor: 16,
+            ..PoolState::default()
+        };
+        let tool = ToolState {
+            ready: BACKLOG_MIN,
+            shares: 1,
+            ..ToolState::default()
+        };
+        let verdict = |usage: &Usage, name| admit(&tool, &pool, usage.held("batch", name));
+        let (one, crowd) = (fill(20, |_| "ann".into()), fill(20, |it| it.to_string()));
+        assert_eq!(verdict(&one, "ann"), Err(WaitReason::Congestion));
+        assert_eq!(verdict(&one, "bob"), Ok(()));
+        assert_eq!(verdict(&crowd, "bob"), Err(WaitReason::Congestion));
+    }
+
+    #[test]
     fn many_names_leave_room_for_other_tools_and_users() {
-        for slots in 40..300 {
+        for slots in 20..300 {
             let usage = fill(slots, |number| number.to_string());
             assert!(admits(slots, &usage, "chat", "0"), "{slots} slots");
         }

@@ -27,6 +27,8 @@ pub(super) struct Lane {
     /// The index of each queue that may have unreserved jobs, by principal. `None` if there are too many queues.
     rotations: Option<BTreeMap<String, Rotation>>,
     round: Round,
+    /// How often it was searched on disk.
+    disk_searches: usize,
     /// For each user, the principal that has had its last turn, unless that was the user's own name.
     last_principals: BTreeMap<String, String>,
     /// The number of its last turn.
@@ -109,16 +111,24 @@ impl Lane {
         usage: &Usage,
         admits: impl Fn(Held) -> bool,
     ) -> io::Result<Option<(String, Place)>> {
+        if self.rotations.is_none() {
+            // Counting the queues again costs about as much as this many searches.
+            self.disk_searches += 1;
+            if self.disk_searches.is_multiple_of(QUEUES_MAX) {
+                self.rotations = list_queues(store, id)?;
+            }
+        }
         let mut round = self.round.clone();
         let mut is_from_start = round.after.is_none();
         loop {
             let next = self.next_queue(store, id, round.after.as_deref())?;
             let Some(principal) = next else {
                 if is_from_start {
+                    // It has no queues at all.
+                    if round.after.is_none() {
+                        self.rotations = Some(BTreeMap::new());
+                    }
                     return Ok(None);
-                }
-                if self.rotations.is_none() {
-                    self.rotations = list_queues(store, id)?;
                 }
                 (round, is_from_start) = (Round::default(), true);
                 continue;

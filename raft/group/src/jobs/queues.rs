@@ -9,7 +9,7 @@ use snakepit_proto::capacity::SLOT_SHARES;
 use snakepit_proto::peer::{FindJobsRequest, OfferedTool, Suggestion};
 use snakepit_storage::StateStorage;
 
-use super::admission::{PoolState, ToolState, WaitReason, admit};
+use super::admission::{PoolState, ToolState, admit};
 use super::lane::{Lane, LaneId};
 use super::tuning::RESERVATION;
 use crate::runtime::Instant;
@@ -123,14 +123,6 @@ impl Queues {
             && jobs.len() < SUGGESTIONS_MAX
             && let Some(mut source) = sources.pop_front()
         {
-            let first = Held {
-                tool: usage.jobs_of(source.name),
-                ..Held::default()
-            };
-            if let Err(reason) = admit(&source.state, &pool, first) {
-                self.wake_at(turn.next_extra.filter(|_| reason == WaitReason::Congestion));
-                continue;
-            }
             let Some(job) = self.take(
                 store,
                 &mut source,
@@ -150,6 +142,10 @@ impl Queues {
                 sources.push_back(source);
             }
         }
+        self.wake_at(
+            turn.next_extra
+                .filter(|time| pool.window_left == 0 && *time > now),
+        );
         if !jobs.is_empty() {
             turn.last = self.turns;
             self.pool_turns.insert(id, turn);
@@ -167,6 +163,14 @@ impl Queues {
         reservation: (Instant, PoolId),
     ) -> io::Result<Option<Suggestion>> {
         let tool = &mut source.state;
+        let newcomer = Held {
+            user: 0,
+            principal: 0,
+            ..usage.held(source.name, "")
+        };
+        if admit(tool, pool, newcomer).is_err() {
+            return Ok(None);
+        }
         while let Some(id) = source.lanes.pop_front()
             && let Some(lane) = self.lanes.get_mut(&id)
         {

@@ -32,6 +32,7 @@ pub(super) struct Window {
     stuck_since: Option<Instant>,
     /// As measured in the last round that had claims.
     delay: Duration,
+    worker_lag: Duration,
     round: Round,
 }
 
@@ -58,6 +59,10 @@ impl Window {
         }
     }
 
+    pub(super) fn runs(&self, tool: &str) -> bool {
+        self.running.contains_key(tool)
+    }
+
     /// Whether a tool runs fewer jobs than the others together, and than one request to the leader could bring.
     pub(super) fn is_minor(&self, tool: &str, pool: LargePool) -> bool {
         let own = self.running.get(tool).copied().unwrap_or(0);
@@ -65,7 +70,7 @@ impl Window {
     }
 
     fn record_claim(&mut self, time: Duration) {
-        let target = time * TARGET_FACTOR + TARGET_SLACK;
+        let target = time * TARGET_FACTOR + TARGET_SLACK + self.worker_lag;
         self.target = Some(self.target.map_or(target, |it| it.min(target)));
         self.round.claims = self.round.claims.saturating_add(1);
         self.round.claim_time += time;
@@ -101,9 +106,11 @@ impl Window {
         let grown = floor.max(peak + peak / STEP_DIVISOR + SLOT_SHARES);
         let Some(claim_time) = self.round.claim_time.checked_div(self.round.claims) else {
             self.size = self.size.clamp(floor, grown);
+            self.stuck_since.take_if(|_| peak == 0);
             return;
         };
         self.delay = claim_time + worker_lag;
+        self.worker_lag = worker_lag;
         let (keeps_up, used) = (Some(self.delay) <= self.target, self.size.min(peak));
         self.size = match keeps_up {
             true => grown,

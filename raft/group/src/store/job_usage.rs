@@ -21,6 +21,8 @@ pub struct Held {
     pub(crate) user: u32,
     /// Those of one of that user's principals.
     pub(crate) principal: u32,
+    /// How many principals have any.
+    pub(crate) principals: u32,
 }
 
 impl Held {
@@ -30,6 +32,7 @@ impl Held {
             tool: jobs,
             user: jobs,
             principal: jobs,
+            principals: 1,
         }
     }
 }
@@ -75,6 +78,7 @@ impl Usage {
             tool: tool.jobs,
             user: *tool.users.get(user_of(principal)).unwrap_or(&0),
             principal: *tool.principals.get(principal).unwrap_or(&0),
+            principals: tool.principals.len() as u32,
         })
     }
 }

@@ -326,8 +326,9 @@ fn a_durable_tool_runs_only_as_a_job() {
 fn a_large_pool_is_short_of_slots_at_95_percent_unless_its_reserve_is_explicit() {
     for (slots, explicit, expected) in [
         (19, None, 18),
-        (20, None, 18),
-        (21, None, 19),
+        (20, None, 17),
+        (32, None, 29),
+        (64, None, 59),
         (200, None, 189),
         (200, Some(1_u64), 199),
         (200, Some(0), 200),

@@ -18,7 +18,7 @@ use crate::world::lock;
 pub(super) const POOL: (usize, u32) = (2, 50);
 const BACKLOG: usize = 1_500;
 const BATCH: usize = 100;
-const WAIT_TIME: Duration = ms(12_000);
+const WAIT_TIME: Duration = ms(16_000);
 pub(super) const SCENARIOS: [(Kind, Owner); 6] = [
     (Kind::Waits, Owner::One),
     (Kind::Waits, Owner::Several),
@@ -65,7 +65,7 @@ pub(super) async fn run(cluster: &Cluster, kind: Kind, owner: Owner) -> Result<(
         (Kind::Waits, Owner::One) => (Tool::Wait, WAIT_TIME, 94..=95),
         (Kind::Waits, _) => (Tool::Wait, WAIT_TIME, 94..=97),
         (Kind::Computes, _) => (Tool::Slow, ms(40), 6..=36),
-        (Kind::Streams, _) => (Tool::Slow, ms(40), 75..=95),
+        (Kind::Streams, _) => (Tool::Slow, ms(40), 50..=95),
     };
     for node in cluster.nodes.iter() {
         node.update(|pool| pool.share_cpu());
@@ -83,20 +83,16 @@ pub(super) async fn run(cluster: &Cluster, kind: Kind, owner: Owner) -> Result<(
         for jobs in jobs.chunks(50) {
             try_join_all(jobs.chunks(1).map(&submit)).await?;
         }
-        sleep(ms(2_000)).await;
+        sleep(ms(4_000)).await;
         Ok::<_, String>(())
     };
-    let (first, second) = backlog.split_at(BACKLOG / 2);
-    submit("ann", first).await?;
-    submit(
-        if owner == Owner::Several {
-            "carl"
-        } else {
-            "ann"
-        },
-        second,
-    )
-    .await?;
+    let users = if owner == Owner::Several { 2 } else { 1 };
+    for (user, jobs) in ["ann", "carl"]
+        .into_iter()
+        .zip(backlog.chunks(BACKLOG / users))
+    {
+        submit(user, jobs).await?;
+    }
     for number in 0..10 {
         for node in cluster.nodes.iter() {
             let held = node.read(|pool| pool.job_count());

@@ -72,7 +72,7 @@ def console_page(deployer: Deployer) -> str:
     with deployer.start("console", "--no-open") as console:
         try:
             url = json.loads(console.stdout.readline())["url"]
-            return urllib.request.urlopen(url).read().decode()
+            return urllib.request.urlopen(f"{url}schedules").read().decode()
         finally:
             console.terminate()
 
@@ -114,7 +114,7 @@ def test_a_failed_payroll_resumes_after_a_rename_and_a_copy_fires_nothing(
         assert paid(run.id) == ["ann", "bob", "cy"]
         wait_until(lambda: shown(deployer)["payroll"]["last_state"] == "succeeded")
         page = console_page(deployer)
-        assert run.name in page
+        assert run.id.partition("@")[0] in page
         assert f"snakepit var set payroll.paused false --session {SESSION}" in page
 
     with contextlib.ExitStack() as stack:
@@ -129,7 +129,7 @@ def test_a_failed_payroll_resumes_after_a_rename_and_a_copy_fires_nothing(
         client = stack.enter_context(connect(deployer.endpoints, timeout_s=WAIT_S))
         session = client.session(SESSION)
         # The backup has a run if a minute began during the deploy.
-        client.cancel_jobs()
+        client.cancel_jobs(state="open")
         restored = {job.id for job in session.jobs()}
         wait_until(lambda: "is due, and runs as soon as jobs are resumed" in doctor(deployer), 60 + WAIT_S)
         assert {job.id for job in session.jobs()} == restored

@@ -24,8 +24,6 @@ pub struct JobCapacity {
 pub struct LargePool {
     /// The slots that jobs may use.
     pub slots: u32,
-    /// Those that are left if each job takes a whole one.
-    pub free_slots: u32,
     /// The number of ready workers.
     pub workers: u32,
     /// How long jobs have recently waited inside them.

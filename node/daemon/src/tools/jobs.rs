@@ -16,6 +16,7 @@ use snakepit_machine::{
 };
 use snakepit_pool::{Affinity, CallError, Load, Provider};
 use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::capacity::SLOT_SHARES;
 use snakepit_proto::session::{Job, Submit};
 use snakepit_raft::{Held, PoolState, ToolState, WaitReason, admit};
 
@@ -339,7 +340,7 @@ impl Catalog {
             // Only the leader knows the window and the principal's slots. If either had room, the job would have started.
             let pool = PoolState {
                 is_paused: pauses.covers(load.node),
-                free_slots: load.free.saturating_sub(for_calls),
+                free: load.free.saturating_sub(for_calls) * SLOT_SHARES,
                 limits_backlogs: !load.offer && settings.limits_backlogs(load.slots),
                 ..PoolState::default()
             };

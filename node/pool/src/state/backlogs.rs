@@ -39,16 +39,15 @@ impl WorkerLag {
 
 impl State {
     /// External workers share their slots among all nodes, so one node cannot keep any free.
-    fn limits_backlogs(&self) -> bool {
+    pub(super) fn limits_backlogs(&self) -> bool {
         let slots: usize = self.ready().map(|worker| worker.slots).sum();
         self.settings.limits_backlogs(slots as u32) && !self.workers.iter().any(Worker::is_external)
     }
 
-    /// The pool's load while `jobs` of `slots` are taken. None if it doesn't limit backlogs.
-    pub(super) fn large_pool(&self, slots: u32, jobs: u32, now: Instant) -> Option<LargePool> {
+    /// None if the pool doesn't limit backlogs.
+    pub(super) fn large_pool(&self, slots: u32, now: Instant) -> Option<LargePool> {
         self.limits_backlogs().then(|| LargePool {
             slots,
-            free_slots: slots.saturating_sub(jobs),
             workers: self.ready().count() as u32,
             worker_lag: self.worker_lag.get(now),
         })

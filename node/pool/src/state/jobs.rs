@@ -31,6 +31,18 @@ pub(super) struct Credit {
 }
 
 impl Tool {
+    pub(super) fn record_job(&mut self, now: Instant) {
+        let claim = Duration::from_micros(QUICK_JOB_US as u64);
+        let from = self.claims_until.unwrap_or(now).clamp(now, now + TURNOVER);
+        self.claims_until = Some(from + claim);
+    }
+
+    /// Whether its jobs keep finishing more often than a claim takes. Only then does a large pool prefetch them, because
+    /// a batch that turned out to be slow would fill its reserve.
+    fn has_frequent_jobs(&self, now: Instant) -> bool {
+        self.claims_until > Some(now + TURNOVER / 2)
+    }
+
     /// The part of a slot that one of its jobs takes: one share for each millisecond, if it is prefetched.
     fn shares(&self) -> u32 {
         match self.prefetches_jobs && self.average_us < QUICK_JOB_US {
@@ -124,9 +136,11 @@ impl State {
 
     /// How many more jobs the pool can take. None if it is nearly full, so that jobs are fetched in batches.
     pub(crate) fn job_capacity(&self, now: Instant) -> Option<JobCapacity> {
-        let mut taken: Vec<u32> = self.credits.values().map(|it| it.shares).collect();
+        let mut taken: u32 = self.credits.values().map(|it| it.shares).sum();
         let waiting = self.waiting.values().filter(|ticket| ticket.is_job());
-        taken.extend(waiting.take(self.waiting_jobs).map(|it| self.shares_of(it)));
+        for ticket in waiting.take(self.waiting_jobs) {
+            taken += self.shares_of(ticket);
+        }
         for worker in self
             .workers
             .iter()
@@ -137,20 +151,19 @@ impl State {
                     false if now < held.assigned + STALL => self.shares_of(&held.ticket),
                     _ => SLOT_SHARES,
                 };
-                taken.push(shares);
+                taken += shares;
             }
         }
         let slots = u32::try_from(self.offered_job_slots(now)).unwrap_or(u32::MAX);
-        let shares = slots
-            .saturating_mul(SLOT_SHARES)
-            .saturating_sub(taken.iter().sum());
+        let shares = slots.saturating_mul(SLOT_SHARES).saturating_sub(taken);
         let quick = self
             .tools
             .iter()
-            .filter(|(_, tool)| tool.shares() < SLOT_SHARES);
+            .filter(|(_, tool)| tool.shares() < SLOT_SHARES)
+            .filter(|(_, tool)| tool.has_frequent_jobs(now) || !self.limits_backlogs());
         (shares >= SLOT_SHARES / 2).then(|| JobCapacity {
             shares,
-            large: self.large_pool(slots, taken.len() as u32, now),
+            large: self.large_pool(slots, now),
             quick_tools: quick
                 .map(|(name, tool)| (name.clone(), tool.shares()))
                 .collect(),
@@ -189,8 +202,10 @@ impl State {
     /// Reserve capacity for a job. The ticket's reply is used when the job may be claimed, and dropped if it may not.
     pub(crate) fn reserve(&mut self, key: CallKey, mut ticket: Ticket, now: Instant) {
         ticket.group_max = self.quarantine.group_max(&ticket);
+        let is_large = self.limits_backlogs();
         if let Some(tool) = self.tools.get_mut(ticket.call.tool()) {
-            tool.prefetches_jobs = ticket.job().is_some_and(|job| job.terms.allow_prefetch());
+            tool.prefetches_jobs = ticket.job().is_some_and(|job| job.terms.allow_prefetch())
+                && (!is_large || tool.has_frequent_jobs(now));
         }
         let shares = self.shares_of(&ticket);
         if self.draining || !self.has_place_for(&ticket, now) {

@@ -85,6 +85,9 @@ impl State {
         if let Some(tool) = self.tools.get_mut(tool) {
             let duration_us = result.execution_time_us as f32;
             tool.average_us += (duration_us - tool.average_us) * NEWEST_WEIGHT;
+            if ticket.is_job() {
+                tool.record_job(now);
+            }
         }
         let duration = now.saturating_duration_since(ticket.admitted);
         let label = CallResult::of_answer(&result);

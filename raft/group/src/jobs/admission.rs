@@ -2,6 +2,8 @@
 //!
 //! The leader asks before it suggests a job, a node before an eager start, and the daemon to explain a ready job.
 
+use snakepit_proto::capacity::SLOT_SHARES;
+
 use super::tuning::{BACKLOG_MIN, PRINCIPAL_RATIO, TOOL_RATIO, USER_RATIO};
 use crate::store::job_usage::Held;
 
@@ -37,7 +39,7 @@ impl WaitReason {
 }
 
 /// A job's tool, in the whole cluster.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct ToolState {
     /// How many more jobs its `running_max` allows, if it has one.
     pub running_left: Option<u64>,
@@ -51,13 +53,25 @@ pub struct ToolState {
     pub shares: u32,
 }
 
+impl Default for ToolState {
+    fn default() -> Self {
+        Self {
+            running_left: None,
+            rate_left: None,
+            ready: 0,
+            streams: false,
+            shares: SLOT_SHARES,
+        }
+    }
+}
+
 /// A pool on one node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PoolState {
     /// Whether jobs are paused there.
     pub is_paused: bool,
-    /// The free slots that jobs may use.
-    pub free_slots: u32,
+    /// The free shares that jobs may use.
+    pub free: u32,
     /// Whether it has a reserve and a congestion window.
     pub limits_backlogs: bool,
     /// The shares that are left in that window.
@@ -82,9 +96,9 @@ pub fn admit(tool: &ToolState, pool: &PoolState, held: Held) -> Result<(), WaitR
         Err(WaitReason::RunningMax)
     } else if tool.rate_left == Some(0) {
         Err(WaitReason::Rate)
-    } else if pool.free_slots == 0 {
+    } else if pool.free == 0 {
         Err(WaitReason::Slots)
-    } else if pool.limits_backlogs && pool.free_slots <= slots_to_leave(held) {
+    } else if pool.limits_backlogs && pool.free / SLOT_SHARES <= slots_to_leave(held, tool.shares) {
         Err(WaitReason::Reserve)
     } else if pool.limits_backlogs && needs_window && pool.window_left == 0 {
         Err(WaitReason::Congestion)
@@ -94,14 +108,18 @@ pub fn admit(tool: &ToolState, pool: &PoolState, held: Held) -> Result<(), WaitR
 }
 
 /// Whoever holds more must leave more. So when a job ends in a full pool, its slot goes to somebody who holds fewer.
-fn slots_to_leave(held: Held) -> u32 {
+fn slots_to_leave(held: Held, shares: u32) -> u32 {
+    let slots = |jobs: u32| jobs * shares / SLOT_SHARES;
     // The last slot is for a tool that has none, because all the running jobs may be waiting for it.
-    let for_first_job =
-        |tool: u32, user: u32| (tool / TOOL_RATIO).max(user / USER_RATIO).max(tool.min(1));
+    let for_first_job = |tool: u32, user: u32| {
+        (slots(tool) / TOOL_RATIO)
+            .max(slots(user) / USER_RATIO)
+            .max(tool.min(1))
+    };
     match held.principal {
         0 => for_first_job(held.tool, held.user),
         // Afterwards, another principal must still be able to start its first job.
-        jobs => 1 + for_first_job(held.tool + 1, held.user + 1).max(jobs / PRINCIPAL_RATIO),
+        jobs => 1 + for_first_job(held.tool + 1, held.user + 1).max(slots(jobs) / PRINCIPAL_RATIO),
     }
 }
 
@@ -116,7 +134,7 @@ mod tests {
     /// Whether a pool that keeps one slot for calls admits a job.
     fn admits(slots: u32, usage: &Usage, tool: &str, principal: &str) -> bool {
         let pool = PoolState {
-            free_slots: slots - 1 - usage.jobs(),
+            free: (slots - 1 - usage.jobs()) * SLOT_SHARES,
             limits_backlogs: true,
             ..PoolState::default()
         };
@@ -172,7 +190,7 @@ mod tests {
     #[test]
     fn a_full_window_holds_back_a_backlog_but_not_its_bystander() {
         let pool = PoolState {
-            free_slots: 100,
+            free: 100 * SLOT_SHARES,
             limits_backlogs: true,
             floor: 16,
             ..PoolState::default()

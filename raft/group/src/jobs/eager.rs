@@ -11,7 +11,7 @@ use futures_util::FutureExt as _;
 use snakepit_machine::{
     Body, Command, EAGER_STARTS_SINCE, JobRow, Replace, StartNewJob, SubmitJob,
 };
-use snakepit_proto::capacity::LargePool;
+use snakepit_proto::capacity::{JobCapacity, SLOT_SHARES};
 use snakepit_storage::StateStorage as _;
 
 use super::admission::{PoolState, ToolState, admit};
@@ -94,24 +94,26 @@ impl<W: Workers> Attempts<W> {
         };
         let has_ready_jobs = |tool: &ToolOffer| index.has_ready_jobs_of(&tool.name);
         let overtakes = pool.tools.iter().any(has_ready_jobs);
-        let large = self.workers.capacity(&pool.name).now_or_never()?.large;
+        let JobCapacity { shares, large, .. } = self.workers.capacity(&pool.name).now_or_never()?;
         let is_next = match overtakes {
             true => lock(&window_of(&pool.name)).is_minor(&job.tool, large?),
             false => !is_busier,
         };
-        (is_next && large.is_none_or(admits_anybody) && self.workers.has_free_slot(&pool.name))
-            .then_some((pool, tool))
+        (is_next
+            && large.is_none_or(|it| admits_anybody(it.slots, shares))
+            && self.workers.has_free_slot(&pool.name))
+        .then_some((pool, tool))
     }
 }
 
 /// Only the leader weighs principals against each other. The state machine checks pauses and the tool's own limits.
-fn admits_anybody(large: LargePool) -> bool {
+fn admits_anybody(slots: u32, free: u32) -> bool {
     let pool = PoolState {
-        free_slots: large.free_slots,
+        free,
         limits_backlogs: true,
         ..PoolState::default()
     };
-    let held = Held::all(large.slots - large.free_slots);
+    let held = Held::all(slots - free / SLOT_SHARES);
     admit(&ToolState::default(), &pool, held).is_ok()
 }
 

@@ -45,9 +45,6 @@ pub(super) async fn serve(group: Consensus, mut requests: mpsc::Receiver<Waiting
                 request.room = request
                     .room
                     .saturating_sub(slots.saturating_mul(SLOT_SHARES));
-                if let Some(limits) = &mut request.limits {
-                    limits.free_slots = limits.free_slots.saturating_sub(slots);
-                }
             }
         }
         let has_jobs = index.has_ready_jobs();

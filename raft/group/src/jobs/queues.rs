@@ -136,7 +136,7 @@ impl Queues {
             jobs.push(job);
             room = room.saturating_sub(source.state.shares);
             pool.window_left = pool.window_left.saturating_sub(source.state.shares);
-            pool.free_slots -= 1;
+            pool.free = pool.free.saturating_sub(source.state.shares);
             // Small answers spread a burst over the nodes.
             if !pool.limits_backlogs || source.state.streams || source.given < pool.floor {
                 sources.push_back(source);
@@ -287,25 +287,21 @@ fn pool_state(
 ) -> io::Result<PoolState> {
     let pauses = store.row(&RowKey::Pauses)?;
     let is_paused = matches!(pauses, Some(Row::Pauses(it)) if it.covers(request.node_id));
-    let Some(limits) = request.limits else {
-        return Ok(PoolState {
-            is_paused,
-            // Quick jobs share slots, so only the request's room limits them.
-            free_slots: request.room,
-            ..PoolState::default()
-        });
-    };
-    let shares = |tool: &OfferedTool| usage.jobs_of(&tool.name) * tool.shares;
+    let limits = request.limits.unwrap_or_default();
+    let saved =
+        |tool: &OfferedTool| usage.jobs_of(&tool.name) * SLOT_SHARES.saturating_sub(tool.shares);
+    let used = (usage.jobs() * SLOT_SHARES).saturating_sub(request.tools.iter().map(saved).sum());
     Ok(PoolState {
         is_paused,
         // The log shows the jobs that have ended since the request. Only the pool knew which ones had left their slots.
-        free_slots: limits
-            .free_slots
-            .max(limits.slots.saturating_sub(usage.jobs())),
-        limits_backlogs: true,
-        window_left: limits
-            .window
-            .saturating_sub(request.tools.iter().map(shares).sum()),
+        free: request.room.max(
+            limits
+                .slots
+                .saturating_mul(SLOT_SHARES)
+                .saturating_sub(used),
+        ),
+        limits_backlogs: request.limits.is_some(),
+        window_left: limits.window.saturating_sub(used),
         floor: limits.floor,
     })
 }

@@ -15,8 +15,8 @@ pub(super) const USER_RATIO: u32 = PRINCIPAL_RATIO.midpoint(TOOL_RATIO);
 
 /// A tool has a backlog from this many ready jobs on. Smaller bursts are soon over, and their callers usually wait for them.
 pub(super) const BACKLOG_MIN: u64 = 100;
-/// A tool may always run this many jobs per worker, which keep it busy while most of them wait for commits.
-pub(super) const FLOOR_PER_WORKER: u32 = 8;
+/// A tool may always run this many jobs per worker. More would only lengthen the queues on a saturated node.
+pub(super) const FLOOR_PER_WORKER: u32 = 4;
 /// The target delay, as a multiple of the fastest claim. With group commit, a claim also waits for the entries in flight.
 pub(super) const TARGET_FACTOR: u32 = 3;
 /// Added to the target, because nobody notices so little.

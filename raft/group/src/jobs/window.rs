@@ -89,7 +89,6 @@ impl Window {
         }
         BacklogLimits {
             slots: pool.slots,
-            free_slots: pool.free_slots,
             floor,
             window: self.size,
             round_ms: self.round_time().as_millis() as u32,
@@ -167,9 +166,8 @@ mod tests {
     const FLOOR: usize = 16;
     const SLOTS: usize = 190;
     const POOL: LargePool = LargePool {
-        workers: 2,
+        workers: FLOOR as u32 / FLOOR_PER_WORKER,
         slots: 200,
-        free_slots: 200,
         worker_lag: Duration::ZERO,
     };
 

@@ -64,11 +64,15 @@ pub(super) async fn run(cluster: &Cluster, kind: Kind, owner: Owner) -> Result<(
     let (tool, duration, expected) = match (kind, owner) {
         (Kind::Waits, Owner::One) => (Tool::Wait, WAIT_TIME, 94..=95),
         (Kind::Waits, _) => (Tool::Wait, WAIT_TIME, 94..=97),
-        (Kind::Computes, _) => (Tool::Slow, ms(40), 6..=36),
+        (Kind::Computes, _) => (Tool::Slow, ms(40), 4..=24),
         (Kind::Streams, _) => (Tool::Slow, ms(40), 50..=95),
     };
     for node in cluster.nodes.iter() {
         node.update(|pool| pool.share_cpu());
+    }
+    // After these, the tool seems quick.
+    for number in 20..50 {
+        cluster.run_job(job("bob", number, tool, ms(1)), 0).await?;
     }
     let backlog = Vec::from_iter((0..BACKLOG).map(|it| job("ann", it, tool, duration)));
     let submit = async |user: &str, jobs: &[Job]| {

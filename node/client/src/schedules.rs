@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
 use snakepit_proto::cluster::Pool;
+use snakepit_proto::tools::ANY_TOOL;
 use snakepit_schedule::session::{self, Cursor};
 use snakepit_schedule::{Declaration, Schedule};
 
@@ -125,7 +126,11 @@ impl Client {
                 last_job: (!cursor.last_job.is_empty())
                     .then(|| JobId::new(&cursor.last_job, &session_id)),
                 last_state: cursor.last_state,
-                lacks_tool: !pool.tools.is_empty() && !pool.tools.contains(&schedule.tool),
+                lacks_tool: !pool.tools.is_empty()
+                    && !pool
+                        .tools
+                        .iter()
+                        .any(|it| *it == schedule.tool || it == ANY_TOOL),
                 schedule,
             }
         };

@@ -72,23 +72,25 @@ pub fn plan(
     Ok(commands)
 }
 
+/// Whether a schedule has submitted a job, even if it is no longer declared.
+pub fn is_run(rows: &dyn Rows, job: &JobRow) -> Result<bool, RowsError> {
+    let has_its_key = |session: &SessionRow| job.key == run_key(session, &job.name);
+    Ok(job.session_id == session::id(&job.pool)
+        && rows
+            .session(&job.session_id)?
+            .is_some_and(|it| has_its_key(&it)))
+}
+
 /// If a job is the run of a schedule that is still declared, returns the tool that the schedule names now.
 pub fn current_tool(rows: &dyn Rows, job: &JobRow) -> Result<Option<String>, RowsError> {
-    if job.session_id != session::id(&job.pool) {
-        return Ok(None);
+    if is_run(rows, job)?
+        && let Some(pool) = rows.pool(&job.pool)?
+        && let Some((name, _)) = job.name.rsplit_once('-')
+    {
+        let mut schedules = Declaration::read(&pool.definition_json).schedules;
+        return Ok(schedules.remove(name).map(|schedule| schedule.tool));
     }
-    let (Some(pool), Some(session), Some((name, _))) = (
-        rows.pool(&job.pool)?,
-        rows.session(&job.session_id)?,
-        job.name.rsplit_once('-'),
-    ) else {
-        return Ok(None);
-    };
-    let is_run = job.key == run_key(&session, &job.name);
-    let schedule = Declaration::read(&pool.definition_json)
-        .schedules
-        .remove(name);
-    Ok(schedule.filter(|_| is_run).map(|schedule| schedule.tool))
+    Ok(None)
 }
 
 /// The idempotency key of a run. A restored cluster derives the same one, so this must never change between releases.

@@ -104,6 +104,7 @@ def test_a_failed_payroll_resumes_after_a_rename_and_a_copy_fires_nothing(
         assert run.id == f"payroll-{run.status().due_at:%Y%m%dT%H%M}@{SESSION}"
         assert (run.status().principal, paid(run.id)) == ("schedule:app", ["ann"])
 
+        due_at = run.status().due_at
         renamed = PAYROLL.replace("run_payroll", "pay_everybody")
         deploy = deployer.begin(release(renamed, payroll=("pay_everybody", EVERY_MINUTE)))
         read_until(deploy, 'schedule payroll changed: pay_everybody at "* * * * *", still paused')
@@ -112,6 +113,7 @@ def test_a_failed_payroll_resumes_after_a_rename_and_a_copy_fires_nothing(
         deployer.ask("job", "retry", run.id)
         run.result(timeout_s=WAIT_S)
         assert paid(run.id) == ["ann", "bob", "cy"]
+        assert run.status().due_at == due_at
         wait_until(lambda: shown(deployer)["payroll"]["last_state"] == "succeeded")
         page = console_page(deployer)
         assert run.id.partition("@")[0] in page
@@ -150,6 +152,8 @@ def test_runs_need_no_user_and_doctor_names_those_that_fail_or_delay(
             return snakepit("user", *words, "--endpoints", cluster.endpoints[0]).strip()
 
         deployer.endpoints = [user("add", "ci", "--role", "deployer")]
+        deployer.deploy(release(linger=("linger", RARELY)))
+        client.session(SESSION)["go"] = "an earlier run's signal"
         deployer.deploy(
             release(**{tool: (tool, EVERY_MINUTE) for tool in ("report", "linger", "run_payroll")})
         )

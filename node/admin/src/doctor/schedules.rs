@@ -65,7 +65,9 @@ fn find_problem(schedule: &DeclaredSchedule, pauses: &Pauses) -> Option<(String,
         ),
         (ScheduleState::Delayed, Some(job)) => (
             format!("is delayed by its run {job}, which is still open"),
-            format!("see `snakepit job show {job}`, and cancel the run if it can't finish"),
+            format!(
+                "see `snakepit job show {job}`; cancel the run if it can't finish, and then retry it if its tool was renamed"
+            ),
         ),
         (ScheduleState::Pending, _) if pauses.all => (
             "is due, and runs as soon as jobs are resumed".into(),

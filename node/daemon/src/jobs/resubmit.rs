@@ -12,7 +12,7 @@ use snakepit_machine::{
     check_job_name, submit_digest,
 };
 use snakepit_proto::session::{RerunJobRequest, RetryPlan};
-use snakepit_schedule::{cron, current_tool};
+use snakepit_schedule::{cron, current_tool, is_run};
 use snakepit_storage::{StateStore, StateView};
 
 use super::outline::{Outline, entry_at, journal_positions};
@@ -226,6 +226,7 @@ impl Jobs {
         // If a schedule's tool was renamed, its run would wait forever under the old name.
         let renamed_tool =
             current_tool(&replica.state.rows(), job)?.filter(|tool| is_renamed(job, tool));
+        let is_run = is_run(&replica.state.rows(), job)?;
         Ok(SubmitJob {
             name: submitted.name,
             replace: Replace::EndedAt(job.position),
@@ -241,6 +242,8 @@ impl Jobs {
             serial: job.serial,
             without_session: job.without_session,
             start_ms: match job.cron.as_str() {
+                // A run has no arguments, so only its due time says what to process.
+                "" if is_run => submitted.due_ms,
                 "" => 0,
                 text => cron::next_run_ms(text, self.now_ms(context).await?)
                     .map_err(Failure::Invalid)?,

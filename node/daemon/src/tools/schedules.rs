@@ -3,6 +3,7 @@
 use snakepit_machine::{JobRow, RowsExt as _, SCHEDULES_SINCE};
 use snakepit_pool::PoolSettings;
 use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::tools::ANY_TOOL;
 use snakepit_schedule::{Schedules, session};
 
 use super::Catalog;
@@ -47,10 +48,10 @@ pub(crate) async fn prepare_schedules(
     }
 }
 
-/// Why a pool with these tools can't run one of its schedules. Without workers, or with a wildcard adapter, no tools are
-/// listed and nothing can be checked.
+/// Why a pool with these tools can't run one of its schedules. Without workers, or with a wildcard adapter, nothing
+/// can be checked.
 pub(super) fn find_unrunnable(schedules: &Schedules, tools: &[ToolSpec]) -> Option<String> {
-    if tools.is_empty() {
+    if tools.is_empty() || tools.iter().any(|spec| spec.name == ANY_TOOL) {
         return None;
     }
     schedules.iter().find_map(|(name, schedule)| {

@@ -28,7 +28,7 @@ impl SignalSearch<'_> {
     /// The first signal after the position `consumed`.
     pub(super) fn first_after(&self, consumed: u64) -> Result<Option<Version>, Failure> {
         let after = match self.job.cron.as_str() {
-            "" => consumed,
+            "" if !snakepit_schedule::is_run(self.rows, self.job)? => consumed,
             // Each run has a new journal, and must not consume the signals of earlier runs again.
             _ => consumed.max(self.state.position_at(self.job.due_ms.saturating_sub(1))?),
         };

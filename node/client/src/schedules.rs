@@ -105,7 +105,8 @@ impl Client {
         let describe = |(name, schedule): (String, Schedule)| {
             let cursor = value(session::cursor_variable(&name)).unwrap_or_default();
             let cursor: Cursor = serde_json::from_value(cursor).unwrap_or_default();
-            let is_paused = value(session::pause_variable(&name)).is_some_and(|it| it != false);
+            let is_paused = value(session::pause_variable(&name))
+                .is_some_and(|it| it != false && !it.as_str().is_some_and(session::means_false));
             let has_started = cursor.cron == schedule.expression();
             let next_run_ms =
                 schedule.next_run_ms(if has_started { cursor.after_ms } else { now_ms });

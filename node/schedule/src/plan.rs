@@ -149,7 +149,10 @@ impl Planner<'_> {
         let mut commit = self.begin();
         self.read(&mut commit, DECLARED_VARIABLE)?;
         let (pause, _) = self.read(&mut commit, &session::pause_variable(name))?;
-        let is_paused = pause.is_some_and(|value| value != Value::Boolean(false));
+        let is_paused = pause.is_some_and(|value| match value {
+            Value::String(text) => !session::means_false(&text),
+            value => value != Value::Boolean(false),
+        });
         let (value, _) = self.read(&mut commit, &session::cursor_variable(name))?;
         let Some(stored) = parse::<Cursor>(value) else {
             return Ok(None);

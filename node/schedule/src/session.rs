@@ -57,6 +57,11 @@ pub fn pause_variable(schedule: &str) -> String {
     format!("{schedule}.paused")
 }
 
+/// Whether a text in a pause variable counts as `false`. Once the variable holds a string, `var set` stores only strings.
+pub fn means_false(text: &str) -> bool {
+    text.eq_ignore_ascii_case("false")
+}
+
 /// The principal that submits a pool's runs.
 pub fn principal(pool: &str) -> Principal {
     Principal {

@@ -225,7 +225,11 @@ fn a_removed_schedule_stops_and_does_not_catch_up_when_it_returns() {
 
 #[test]
 fn a_pause_skips_times_and_outlasts_deploys() {
-    for resumed in [None, Some(Value::Boolean(false))] {
+    for resumed in [
+        None,
+        Some(Value::Boolean(false)),
+        Some(Value::String("False".into())),
+    ] {
         let mut cluster = Cluster::with(&[HOURLY]);
         cluster.write("a.paused", Some(Value::Boolean(true)));
         for schedules in [&[HOURLY][..], &[], &[HOURLY]] {

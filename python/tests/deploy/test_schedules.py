@@ -200,7 +200,8 @@ def test_deploys_and_rollbacks_check_and_print_their_schedules(deployer: Deploye
         assert changes(succeeds(deployer.begin(second))) == {"b": "changed", "c": "removed", "d": "added"}
         assert changes(deployer.ask("release", "rollback")) == {"b": "changed", "c": "added", "d": "removed"}
         wait_until(lambda: [it["state"] for it in shown(deployer).values()] == ["paused", "active", "active"])
-        assert changes(succeeds(deployer.begin(release()))) == dict.fromkeys("abc", "removed")
+        read_until(removal := deployer.begin(release()), "if you renamed it, pause the new name too")
+        assert changes(succeeds(removal)) == dict.fromkeys("abc", "removed")
         assert shown(deployer) == {}
 
         client.create_session("acme").submit("report", job_name="rare", cron=RARELY)

@@ -141,7 +141,7 @@ def main(parser: argparse.ArgumentParser) -> None:
     add("--job-seconds", type=float, default=20.0, help="their mean duration (20)")
     add("--timers", type=int, default=5000, help="workflows with a timer; 0 skips them (5000)")
     add("--timer-seconds", type=float, default=40.0, help="the time to start them all (40)")
-    add("--unpaced", action="store_true", help="set slots_for_calls, which turns off the reserve and pacing")
+    add("--unpaced", action="store_true", help="set slots_for_calls, which turns off the limits on backlogs")
     flags = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with ExitStack() as stack:

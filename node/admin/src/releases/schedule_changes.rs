@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::UNIX_EPOCH;
 
 use serde::Serialize;
-use snakepit_client::{Client, DeclaredSchedule, Pool, ScheduleState};
+use snakepit_client::{Client, Pool, ScheduleState};
 use snakepit_report::Result;
 use snakepit_report::format::{time, without_fraction};
 use snakepit_schedule::{Declaration, Schedule, Schedules};
@@ -37,9 +37,11 @@ pub async fn schedule_changes(
     mut before: Schedules,
     definition_json: &str,
 ) -> Vec<ScheduleChange> {
+    let after = Declaration::read(definition_json).schedules;
+    let both: Schedules = before.clone().into_iter().chain(after.clone()).collect();
     let pool = Pool {
         name: pool.to_owned(),
-        definition_json: definition_json.to_owned(),
+        definition_json: serde_json::json!({ "schedules": both }).to_string(),
         ..Pool::default()
     };
     // The release may already be serving, so a failed read must not fail the command.
@@ -47,17 +49,20 @@ pub async fn schedule_changes(
         Some(client) => client.schedules_of(&pool).await.unwrap_or_default(),
         None => Vec::new(),
     };
+    let is_paused = |name: &str| {
+        states
+            .iter()
+            .any(|it| it.name == name && it.state == ScheduleState::Paused)
+    };
     let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 1_000;
     let mut changes = Vec::new();
-    for (name, schedule) in Declaration::read(definition_json).schedules {
+    for (name, schedule) in after {
         let change = match before.remove(&name) {
             Some(earlier) if earlier == schedule => continue,
             Some(_) => "changed",
             None => "added",
         };
-        let is_paused =
-            |it: &DeclaredSchedule| it.name == name && it.state == ScheduleState::Paused;
-        let paused = states.iter().any(is_paused);
+        let paused = is_paused(&name);
         changes.push(ScheduleChange {
             next_run_ms: schedule.next_run_ms(now_ms).filter(|_| !paused),
             name,
@@ -67,10 +72,10 @@ pub async fn schedule_changes(
         });
     }
     changes.extend(before.into_iter().map(|(name, schedule)| ScheduleChange {
+        paused: is_paused(&name),
         name,
         change: "removed",
         schedule,
-        paused: false,
         next_run_ms: None,
     }));
     changes
@@ -86,6 +91,10 @@ impl fmt::Display for ScheduleChange {
         )?;
         match self.next_run_ms {
             Some(due_ms) => write!(out, ", next run {}", without_fraction(&time(due_ms))),
+            None if self.paused && self.change == "removed" => write!(
+                out,
+                ", which was paused; hint: if you renamed it, pause the new name too"
+            ),
             None if self.paused => write!(out, ", still paused"),
             None => Ok(()),
         }

@@ -104,11 +104,13 @@ async def measure(cluster: Cluster, batch: Client, flags: argparse.Namespace) ->
         row += [f"{duration_s:.1f}", cluster.counters()["entries"] - entries]
         print("|", " | ".join(map(str, row)), "|", flush=True)
 
-    def run_slow_jobs(tool: str) -> None:
+    def submit_slow_jobs(tool: str) -> None:
         generator = random.Random(0)  # noqa: S311
         times = [flags.job_seconds * generator.uniform(0.75, 1.25) for _ in range(flags.jobs)]
+        # Submitting many chats takes so long that the first ones would end before the pools are full.
+        batch.pause_jobs()
         submit(batch, tool, [{"seconds": seconds} for seconds in times])
-        wait_for_jobs(batch, tool)
+        batch.resume_jobs()
 
     async with AsyncClient(cluster.endpoints, principal="bystander", timeout_s=TIMEOUT_S) as client:
         chats = await asyncio.gather(*(client.create_session(f"chat-{it}") for it in range(CHATS)))
@@ -118,7 +120,9 @@ async def measure(cluster: Cluster, batch: Client, flags: argparse.Namespace) ->
         await add_row("Nothing", asyncio.sleep(flags.idle))
         for row in flags.rows if flags.jobs else ():
             theirs, own = SLOW_ROWS[row]
-            await add_row(f"{flags.jobs:,} slow jobs, {row}", asyncio.to_thread(run_slow_jobs, theirs), own)
+            await asyncio.to_thread(submit_slow_jobs, theirs)
+            work = asyncio.to_thread(wait_for_jobs, batch, theirs)
+            await add_row(f"{flags.jobs:,} slow jobs, {row}", work, own)
         if flags.timers:
             due = time.time() + flags.timer_seconds
             await asyncio.to_thread(submit, batch, "timer", [{"due": due}] * flags.timers)

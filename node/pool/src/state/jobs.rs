@@ -28,13 +28,14 @@ const QUICK_JOB_US: f32 = 8_000.0;
 pub(super) struct Credit {
     job_id: String,
     shares: u32,
+    granted: Instant,
 }
 
 impl Tool {
     pub(super) fn record_job(&mut self, now: Instant) {
-        let claim = Duration::from_micros(QUICK_JOB_US as u64);
         let from = self.claims_until.unwrap_or(now).clamp(now, now + TURNOVER);
-        self.claims_until = Some(from + claim);
+        // A single slow claim, as in an election, must not make the jobs frequent.
+        self.claims_until = Some(from + self.claim_time.min(TURNOVER / 2));
     }
 
     /// Whether its jobs keep finishing more often than a claim takes. Only then does a large pool prefetch them, because
@@ -215,8 +216,12 @@ impl State {
             self.enqueue(key, ticket);
             self.dispatch_waiting(now);
         } else if let (ResultSender::Slot(granted), Some(job)) = (ticket.reply, &ticket.call.job) {
-            let job_id = job.description.id.clone();
-            self.credits.insert(key, Credit { job_id, shares });
+            let credit = Credit {
+                job_id: job.description.id.clone(),
+                shares,
+                granted: now,
+            };
+            self.credits.insert(key, credit);
             self.effects.granted.extend(granted);
         }
     }
@@ -226,6 +231,7 @@ impl State {
         let credit = Credit {
             job_id: job_id.to_owned(),
             shares: SLOT_SHARES,
+            granted: now,
         };
         if !self.credits.contains_key(&key) {
             self.release(key, now);
@@ -257,6 +263,17 @@ impl State {
         ticket.is_some_and(Ticket::is_reservation) && self.remove_unsent(key).is_some()
     }
 
+    /// When a reservation got its credit or slot, which is when its claim began.
+    fn granted_at(&self, key: CallKey) -> Option<Instant> {
+        match self.credits.get(&key) {
+            Some(credit) => Some(credit.granted),
+            None => {
+                let held = self.workers.iter().find_map(|it| it.running.get(&key))?;
+                Some(held.assigned)
+            }
+        }
+    }
+
     /// Run a claimed job. It has the key of its reservation, so it keeps its slot or its position in the queue. Returns
     /// whether it is queued.
     pub(super) fn admit_job(
@@ -267,6 +284,11 @@ impl State {
     ) -> Result<bool, CallError> {
         if let Some(error) = self.no_workers_error() {
             return Err(error);
+        }
+        if let Some(granted) = self.granted_at(key)
+            && let Some(tool) = self.tools.get_mut(ticket.call.tool())
+        {
+            tool.claim_time = now.saturating_duration_since(granted);
         }
         self.remove_reservation(key);
         ticket.group_max = self.quarantine.group_max(&ticket);

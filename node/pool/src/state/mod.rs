@@ -74,6 +74,8 @@ struct Tool {
     average_us: f32,
     /// Whether its latest job could be prefetched. The next one most likely has the same options.
     prefetches_jobs: bool,
+    /// How long its latest job took to be claimed.
+    claim_time: Duration,
     /// When the claims of its finished jobs would be over if they had been made one after another.
     claims_until: Option<Instant>,
     /// How many slots share the thread on which it runs.

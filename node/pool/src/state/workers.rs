@@ -91,6 +91,7 @@ impl State {
                 spec: spec.clone(),
                 average_us: previous.map_or(AVERAGE_US_DEFAULT, |tool| tool.average_us),
                 prefetches_jobs: previous.is_some_and(|tool| tool.prefetches_jobs),
+                claim_time: Duration::ZERO,
                 claims_until: None,
                 slots_per_thread: 1,
             };

@@ -127,6 +127,35 @@ fn only_quick_retryable_jobs_get_credits() {
 }
 
 #[test]
+fn a_large_pool_prefetches_a_quick_backlog_at_any_commit_latency_but_no_single_jobs() {
+    for claim_ms in [2, 10, 50, 200, 1_000] {
+        for (batch, expected) in [(1, false), (8, true)] {
+            let claim = Duration::from_millis(claim_ms);
+            let mut bench = Bench::new(0, 0, 0);
+            bench.change_settings(|settings| settings.slots = 20);
+            bench.add_worker(1, 20, 20);
+            bench.make_quick(1);
+            let end = bench.now + TURNOVER;
+            while bench.now < end {
+                // The previous results are committed, and the leader suggests more jobs.
+                bench.now += 2 * claim;
+                let keys: Vec<_> = (0..batch).map(|_| bench.reserve(terms(true)).0).collect();
+                bench.now += claim;
+                for key in keys {
+                    let _job = bench.start_job(key, terms(true));
+                    assert_eq!(bench.next_calls(1), Some(vec![key]));
+                    bench.send_result(1, key, 10, None);
+                }
+            }
+            bench.reserve(terms(true));
+            let capacity = bench.state.job_capacity(bench.now).unwrap();
+            let is_prefetched = capacity.quick_tools.contains_key("echo");
+            assert_eq!(is_prefetched, expected, "{batch} jobs, {claim_ms} ms");
+        }
+    }
+}
+
+#[test]
 fn quick_jobs_wait_only_behind_other_jobs_and_are_not_running_there() {
     let mut bench = Bench::new(2, 1, 4);
     bench.make_quick(1);

@@ -137,8 +137,12 @@ pub(crate) fn change(payload: &Payload, chars_max: usize) -> String {
                 "" => String::new(),
                 name => format!(" ({name})"),
             };
-            let duration = human_ms(body.duration_us.div_ceil(1_000));
-            format!("{} {}{error} in {duration}", body.tool, body.outcome)
+            // A call that timed out or was lost has no duration, however long it ran.
+            let duration = match body.duration_us {
+                0 => String::new(),
+                us => format!(" in {}", human_ms(us.div_ceil(1_000))),
+            };
+            format!("{} {}{error}{duration}", body.tool, body.outcome)
         }
         Payload::CallChunksPut(body) => {
             let chunks = counted(body.chunks.len() as u64, "chunk");

@@ -127,8 +127,8 @@ pub(crate) fn call_lost_error(call_id: &str, outcome: &str) -> Failure {
         _ => format!("is {outcome}"),
     };
     let message = format!(
-        "call {call_id} with this idempotency key was started and {ending}; it may be done; hint: check whether it \
-         took effect, and use another key to run it again"
+        "call {call_id} with this idempotency key was started and {ending}; it may be done; hint: the tool may still \
+         be running, so let it end before you check whether it took effect; another key runs it again"
     );
     Failure::uncertain(ErrorKind::Lost, message)
 }

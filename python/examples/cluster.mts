@@ -18,32 +18,41 @@ export async function send<T>(request: (api: Api) => Reply<T>): Promise<T> {
   return (await tryNodes(request, current)).data;
 }
 
-async function tryNodes<T>(request: (api: Api) => Reply<T>, first: number) {
-  let key: string | null = null;
+async function tryNodes<T>(request: (api: Api) => Reply<T>, first: number, key: string | null = null) {
   let isRead = false;
+  let isCall = false;
   let maybe_done = false;
   for (let node = first, left = 20; ; node = (node + 1) % urls.length) {
     const api = connect(node);
     let timer: ReturnType<typeof setTimeout> | undefined;
+    let isSent = false;
     api.use({
-      onRequest({ request, options }) {
+      onRequest({ request, options, schemaPath }) {
+        request.signal.throwIfAborted();
+        isSent = true;
+        isCall = schemaPath.startsWith("/v1/call/");
         // The callback may create a new key for each attempt.
         key ??= request.headers.get("Idempotency-Key");
         if (key) request.headers.set("Idempotency-Key", key);
         isRead = request.method === "GET" || request.headers.has("Last-Event-ID");
-        if (!isRead || options.parseAs !== "stream") return request;
+        if (options.parseAs !== "stream") return request;
         const silence = new AbortController();
         timer = setTimeout(() => silence.abort(), SILENCE_MS);
         return new Request(request, { signal: AbortSignal.any([request.signal, silence.signal]) });
       },
     });
     let isRefused = false;
-    const reply = await request(api).catch((error) => void (isRefused = error.cause?.code === "ECONNREFUSED"));
+    const reply = await request(api).catch((error) => {
+      if (!isSent) throw new Error(`cannot send the request: ${error}`, { cause: { error, maybe_done } });
+      isRefused = error.cause?.code === "ECONNREFUSED";
+    });
     clearTimeout(timer);
     current = reply ? node : (node + 1) % urls.length;
-    if (reply?.response.ok) return { data: reply.data as T, node, isRead };
+    if (reply?.response.ok) return { data: reply.data as T, node, isRead, key };
     maybe_done ||= reply?.error?.maybe_done ?? !isRefused;
-    const isFinal = reply && (reply.response.status < 500 || reply.error?.kind === "lost");
+    // A retry would only run the slow tool again.
+    const hasTimedOut = isCall && reply?.error?.kind === "deadline" && reply.error.maybe_done;
+    const isFinal = reply && (reply.response.status < 500 || reply.error?.kind === "lost" || hasTimedOut);
     if (isFinal || (maybe_done && !isRead && !key) || --left === 0)
       throw new Error(reply?.error?.detail ?? "no answer from a node", { cause: { ...reply?.error, maybe_done } });
     await new Promise((resolve) => setTimeout(resolve, 200));
@@ -57,9 +66,10 @@ async function tryNodes<T>(request: (api: Api) => Reply<T>, first: number) {
 export async function* follow<T>(open: (api: Api, options: Options) => Reply<ReadableStream | null>, on: Listeners = {}) {
   const options: Options = { parseAs: "stream", headers: {} };
   for (let next = current, tries = 5; tries > 0; tries--) {
-    const { data: body, node, isRead } = await tryNodes((api) => open(api, options), next);
-    // Without an id, a tool would run again.
-    const canReopen = () => isRead || "Last-Event-ID" in options.headers;
+    const { data: body, node, isRead, key } = await tryNodes((api) => open(api, options), next, options.headers["Idempotency-Key"]);
+    if (key) options.headers["Idempotency-Key"] = key;
+    // Without an id or a key, a tool would run again.
+    const canReopen = () => isRead || key || "Last-Event-ID" in options.headers;
     const events = untilBroken(body!).pipeThrough(new TextDecoderStream()).pipeThrough(new EventSourceParserStream());
     for await (const { event, id, data } of events) {
       const value = JSON.parse(data);

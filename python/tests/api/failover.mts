@@ -65,3 +65,7 @@ for (const header of [() => ({}), () => ({ "Idempotency-Key": crypto.randomUUID(
   await assert.rejects(send((api) => api.POST("/v1/call/hang", call())));
   assert.equal(readFileSync(path, "utf8"), "ran");
 }
+
+// A request that cannot be sent is no outage.
+for (const mistake of [{ headers: { name: "Marić" } }, { signal: AbortSignal.abort() }])
+  await assert.rejects(send((api) => api.PUT("/v1/session", { params: { query }, ...mistake })), /cannot send/);

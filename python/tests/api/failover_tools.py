@@ -21,3 +21,8 @@ def stumble(until: str) -> Iterator[int]:
     yield current_job().attempt
     wait_until(Path(until).exists)
     assert current_job().attempt > 1
+
+
+@durable(serial=True, retries=1)
+def greet_in_turn() -> Iterator[str]:
+    yield "hello"

@@ -29,12 +29,20 @@ const other = await send((api) => api.POST("/v1/submit/halves", { params: { quer
 
 process.kill(Number(pid), "SIGSTOP");
 try {
+  // It starts at the frozen node too.
+  const turn = follow((api, options) => {
+    const headers = { ...options.headers, "Idempotency-Key": crypto.randomUUID() };
+    return api.POST("/v1/stream/greet_in_turn", { ...options, headers, params: { query } });
+  });
+  const firstToken = turn.next();
   const params = { query, header: { "Idempotency-Key": "write" } };
   const body = { changes: [{ name: "after", add: 7 }] };
   await send((api) => api.POST("/v1/commit", { params, body, signal: AbortSignal.timeout(3000) }));
   assert.equal((await watch.next()).value?.value, 7);
   assert(jobs.has(other.id));
   await watch.return();
+  assert.equal((await firstToken).value, "hello");
+  assert((await turn.next()).done);
 } finally {
   process.kill(Number(pid), "SIGCONT");
 }

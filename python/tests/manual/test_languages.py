@@ -34,6 +34,10 @@ def pay(session_id):
         file.write(f"{session_id}\\n")
     while session_id.startswith("slow") and os.path.exists(CHARGES):
         time.sleep(0.1)
+
+@tool(idempotent=True)
+def ask_model(session: Session, amount: int) -> None:
+    pay(session.id)
 """
 
 
@@ -111,9 +115,10 @@ def test_callers_neither_charge_twice_nor_hang(callers, examples, grpcurl, tmp_p
     node = [str(packages.node()), "--experimental-strip-types", "--no-warnings"]
     cluster = callers.cluster
 
-    def start(name: str) -> list[str]:
-        callers.start(f"{name}.exs", ["elixir"], elixir.text)
-        callers.start(f"{name}.mts", node, typescript.text.replace("cluster.mjs", "cluster.mts"))
+    def start(name: str, tool: str = "charge") -> list[str]:
+        script = typescript.text.replace("cluster.mjs", "cluster.mts")
+        callers.start(f"{name}.exs", ["elixir"], elixir.text.replace("charge", tool))
+        callers.start(f"{name}.mts", node, script.replace("charge", tool))
         return [f"{name}.exs", f"{name}.mts"]
 
     def begin_charging(name: str) -> list[str]:
@@ -131,6 +136,7 @@ def test_callers_neither_charge_twice_nor_hang(callers, examples, grpcurl, tmp_p
             assert callers.finish(session, succeeds=True).split()[-1] == "40"
 
     expect_unknown_outcome(start("slow-timeout"))
+    expect_unknown_outcome(start("slow-idempotent", "ask_model"))
 
     # The programs try node 1 first. It fails during one call of each, and before another.
     pid = cluster.pids[0]

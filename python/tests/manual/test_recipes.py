@@ -83,6 +83,12 @@ def test_constant_edits_are_indexed_and_the_last_one_wins(client, session, effec
     assert len(lines(effects / "index")) < session.variable("text").version
 
 
+def test_edits_are_indexed_after_their_timer_was_cancelled(client, session, effects):
+    session["first_edit_at"] = 1.0
+    client.call("edit", session, text="overdue")
+    wait_until(lambda: "overdue" in lines(effects / "index"))
+
+
 def test_each_item_is_in_one_batch(client, session, effects):
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(lambda item: client.call("collect", session, item=item), "abcdefghij"))

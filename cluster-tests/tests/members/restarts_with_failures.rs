@@ -112,9 +112,7 @@ fn a_command_waits_until_all_nodes_are_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_of_one_node_survives_its_death() {
-    const ANSWERS: &str = "snakepit_requests_total{call=\"Status\",code=\"ok\"}";
     let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
-    let before = cluster.metric(1, ANSWERS).await.unwrap();
     let options = ClientOptions {
         finds_nodes: true,
         ..ClientOptions::default()
@@ -122,11 +120,11 @@ async fn a_client_of_one_node_survives_its_death() {
     let client = Client::new([cluster.endpoint(1)], options).unwrap();
     let created = client.create_session("s", None, Default::default()).await;
     created.unwrap();
-    eventually("the client asks for the other nodes", || async {
-        let answers = cluster.metric(1, ANSWERS).await?;
-        (answers > before)
-            .then_some(())
-            .ok_or("it has not asked".to_owned())
+    // The node's metrics would show only that it has answered, not that its answer has arrived.
+    let other = format!("{:?}", cluster.endpoint(2));
+    eventually("the client knows the other nodes", || async {
+        let state = format!("{client:?}");
+        state.contains(&other).then_some(()).ok_or(state)
     })
     .await;
     cluster.kill(&[1]);

@@ -69,6 +69,9 @@ def run(arguments: Sequence[str], *, forked: bool = False) -> NoReturn:
 def _exit_broken(error: BaseException) -> NoReturn:
     """End the worker after an internal error, so that its node fails its calls and replaces it."""
     try:
+        # An interrupt can also arrive after a call's result is sent, and before the main thread waits again.
+        if isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread():
+            _life.exit_interrupted()
         summary = f"internal error on thread {threading.current_thread().name}"
         _stray_errors.log(summary, error)
         _failure.report(SnakepitError(f"{summary}: {type(error).__name__}"))

@@ -70,6 +70,12 @@ def exit_now(code: int) -> NoReturn:
     os._exit(code)
 
 
+def exit_interrupted() -> None:
+    """End the process as an unhandled interrupt ends a script. Only the main thread may call this."""
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.raise_signal(signal.SIGINT)
+
+
 def _prctl(option: int, argument: object) -> None:
     if sys.platform == "linux":
         ctypes.CDLL(None, use_errno=True).prctl(option, argument, 0, 0, 0)

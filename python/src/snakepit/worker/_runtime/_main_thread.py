@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 import sys
 import threading
 from collections.abc import Callable, Coroutine
@@ -11,7 +10,7 @@ from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
-from snakepit.worker._runtime import _stray_errors
+from snakepit.worker._runtime import _life, _stray_errors
 from snakepit.worker._runtime._executor import new_event_loop
 
 T = TypeVar("T")
@@ -28,9 +27,7 @@ class Waiting:
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
         if isinstance(error, KeyboardInterrupt):
-            # As in a waiting script, the interrupt ends the process.
-            signal.signal(signal.SIGINT, signal.SIG_DFL)
-            signal.raise_signal(signal.SIGINT)
+            _life.exit_interrupted()
         elif error is not None:
             _stray_errors.log("a signal handler or a task of the adapter failed between two calls", error)
         return True

@@ -43,7 +43,13 @@ async fn full_disks_refuse_no_deletion() {
     for id in IDS {
         cluster.group(id).set_short_of_space(true);
     }
-    // The leader learns it with the next responses.
+    // Responses from before that may still be on their way to the leader, and would briefly let writes through again.
+    // A new leader gets none of them.
+    let leader = cluster.leader().await;
+    let successor = IDS.into_iter().find(|id| ![leader, follower].contains(id));
+    let group = cluster.group(leader);
+    group.transfer_leader(successor).await.unwrap();
+    cluster.wait_until_equal().await;
     let refusal = loop {
         match cluster.propose(follower, command("", set("v"))).await {
             Ok(proposed) => proposed.outcome.unwrap(),

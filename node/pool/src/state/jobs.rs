@@ -33,15 +33,19 @@ pub(super) struct Credit {
 
 impl Tool {
     pub(super) fn record_job(&mut self, now: Instant) {
+        if self.claims_until < Some(now) {
+            self.overlapping_claims = 0;
+        }
+        self.overlapping_claims += 1;
         let from = self.claims_until.unwrap_or(now).clamp(now, now + TURNOVER);
-        // A single slow claim, as in an election, must not make the jobs frequent.
+        // A single slow claim, as in an election, must not count for long.
         self.claims_until = Some(from + self.claim_time.min(TURNOVER / 2));
     }
 
     /// Whether its jobs keep finishing more often than a claim takes. Only then does a large pool prefetch them, because
-    /// a batch that turned out to be slow would fill its reserve.
-    fn has_frequent_jobs(&self, now: Instant) -> bool {
-        self.claims_until > Some(now + TURNOVER / 2)
+    /// a batch that turned out to be slow would fill its reserve. A burst that fits into the pool's slots doesn't count.
+    fn has_frequent_jobs(&self, job_slots: usize, now: Instant) -> bool {
+        self.overlapping_claims > job_slots && self.claims_until > Some(now + TURNOVER / 2)
     }
 
     /// The part of a slot that one of its jobs takes: one share for each millisecond, if it is prefetched.
@@ -161,7 +165,9 @@ impl State {
             .tools
             .iter()
             .filter(|(_, tool)| tool.shares() < SLOT_SHARES)
-            .filter(|(_, tool)| tool.has_frequent_jobs(now) || !self.limits_backlogs());
+            .filter(|(_, tool)| {
+                tool.has_frequent_jobs(self.job_slots(), now) || !self.limits_backlogs()
+            });
         (shares >= SLOT_SHARES / 2).then(|| JobCapacity {
             shares,
             large: self.large_pool(slots, now),
@@ -203,10 +209,10 @@ impl State {
     /// Reserve capacity for a job. The ticket's reply is used when the job may be claimed, and dropped if it may not.
     pub(crate) fn reserve(&mut self, key: CallKey, mut ticket: Ticket, now: Instant) {
         ticket.group_max = self.quarantine.group_max(&ticket);
-        let is_large = self.limits_backlogs();
+        let (is_large, job_slots) = (self.limits_backlogs(), self.job_slots());
         if let Some(tool) = self.tools.get_mut(ticket.call.tool()) {
             tool.prefetches_jobs = ticket.job().is_some_and(|job| job.terms.allow_prefetch())
-                && (!is_large || tool.has_frequent_jobs(now));
+                && (!is_large || tool.has_frequent_jobs(job_slots, now));
         }
         let shares = self.shares_of(&ticket);
         if self.draining || !self.has_place_for(&ticket, now) {

@@ -78,6 +78,8 @@ struct Tool {
     claim_time: Duration,
     /// When the claims of its finished jobs would be over if they had been made one after another.
     claims_until: Option<Instant>,
+    /// How many of those claims would have followed each other without a gap.
+    overlapping_claims: usize,
     /// How many slots share the thread on which it runs.
     slots_per_thread: usize,
 }

@@ -93,6 +93,7 @@ impl State {
                 prefetches_jobs: previous.is_some_and(|tool| tool.prefetches_jobs),
                 claim_time: Duration::ZERO,
                 claims_until: None,
+                overlapping_claims: 0,
                 slots_per_thread: 1,
             };
             self.tools.insert(spec.name.clone(), tool);

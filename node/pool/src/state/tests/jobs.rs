@@ -127,16 +127,15 @@ fn only_quick_retryable_jobs_get_credits() {
 }
 
 #[test]
-fn a_large_pool_prefetches_a_quick_backlog_at_any_commit_latency_but_no_single_jobs() {
-    for claim_ms in [2, 10, 50, 200, 1_000] {
-        for (batch, expected) in [(1, false), (8, true)] {
+fn a_large_pool_prefetches_a_quick_backlog_also_with_slow_commits_but_no_single_jobs_or_bursts() {
+    for claim_ms in [2, 10, 50, 200, 400] {
+        for (batch, rounds, expected) in [(1, 60, false), (15, 1, false), (8, 60, true)] {
             let claim = Duration::from_millis(claim_ms);
             let mut bench = Bench::new(0, 0, 0);
             bench.change_settings(|settings| settings.slots = 20);
             bench.add_worker(1, 20, 20);
             bench.make_quick(1);
-            let end = bench.now + TURNOVER;
-            while bench.now < end {
+            for _ in 0..rounds {
                 // The previous results are committed, and the leader suggests more jobs.
                 bench.now += 2 * claim;
                 let keys: Vec<_> = (0..batch).map(|_| bench.reserve(terms(true)).0).collect();

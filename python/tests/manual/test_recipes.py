@@ -99,6 +99,13 @@ def test_each_item_is_in_one_batch(client, session, effects):
     assert 1 < max(map(len, batches)) <= 3
 
 
+def test_a_batch_is_sent_after_its_timer_was_cancelled(client, session, effects):
+    session["batch"], session["due_at"] = ["early"], 1.0
+    client.call("collect", session, item="late")
+    wait_until(lambda: "early late" in lines(effects / "upload"))
+    (effects / "upload").unlink()
+
+
 def test_requests_are_skipped_during_a_refresh(client, session, effects):
     (effects / "hold-refresh").touch()
     with ThreadPoolExecutor(4) as threads:

@@ -191,7 +191,10 @@ class Lost(Unknown):
     Retrying with the same idempotency key raises this error again.
     """
 
-    default_hint = "check whether it took effect; use a new idempotency key to run it again"
+    default_hint = (
+        "the tool may still be running, so let it end before you check whether it took effect; "
+        "use a new idempotency key to run it again"
+    )
 
 
 class JobCancelled(SnakepitError):

@@ -58,6 +58,21 @@ const again = follow<Schemas["Update"]>((api, options) =>
 assert.equal((await again.next()).value?.value, 3);
 await again.return();
 
+// A turn whose stream breaks before its first event is reopened with its first key.
+const keys: (string | null)[] = [];
+async function dropFirstBody(request: Request) {
+  const response = await fetch(request);
+  if (!response.ok || keys.push(request.headers.get("Idempotency-Key")) > 1) return response;
+  await response.body?.cancel();
+  return new Response("");
+}
+const turn = follow((api, options) => {
+  const headers = { ...options.headers, "Idempotency-Key": crypto.randomUUID() };
+  return api.POST("/v1/stream/greet_in_turn", { ...options, headers, fetch: dropFirstBody, params: { query } });
+});
+for await (const token of turn) assert.equal(token, "hello");
+assert.deepEqual(keys, [keys[0], keys[0]]);
+
 // A call whose outcome is unknown runs once, without a key and with a new key in each attempt.
 for (const header of [() => ({}), () => ({ "Idempotency-Key": crypto.randomUUID() })]) {
   writeFileSync(path, "");

@@ -115,7 +115,7 @@ def plan(
         stages.append(Stage("lints", [*_IN_SPARE_TIME, "scripts/verify", "build"], ["build"], [ready]))
         stages.append(Stage("coverage", [*_IN_SPARE_TIME, *coverage], ["build"], ["lints"]))
     if {"faults", GATE} & set(selected) and "rust" in languages:
-        stages += _simulations()
+        stages += _simulations(is_gate="faults" not in selected)
     return stages
 
 
@@ -134,14 +134,15 @@ def _build(selected: Collection[str], languages: Collection[str]) -> Stage:
     return Stage("build", ["cargo", "build", "--locked", "--workspace", *targets], is_alone=True)
 
 
-def _simulations() -> list[Stage]:
+def _simulations(*, is_gate: bool) -> list[Stage]:
     """These run one at a time, and start early enough to use the cores that packaging leaves idle."""
     runs = {
-        "simulation": ["--seeds", _SIMULATION_SEEDS],
-        "scheduling": ["--scheduling", "--seeds", "12"],
-        "schedules": ["--cron", "--seeds", "10"],
-        "known bugs": ["--seeds", "300", "--bugs", "--passed", _SIMULATION_SEEDS],
+        "simulation": ["--seeds", "5" if is_gate else _SIMULATION_SEEDS],
+        "scheduling": ["--scheduling", "--seeds", "4" if is_gate else "12"],
+        "schedules": ["--cron", "--seeds", "3" if is_gate else "10"],
     }
+    if not is_gate:
+        runs["known bugs"] = ["--seeds", "300", "--bugs", "--passed", _SIMULATION_SEEDS]
     stages: list[Stage] = []
     for name, options in runs.items():
         earlier = [stage.name for stage in stages]

@@ -69,3 +69,20 @@ pub(super) fn find_unrunnable(schedules: &Schedules, tools: &[ToolSpec]) -> Opti
         ))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_adapter_can_run_any_schedule() {
+        let declared = r#"{"nightly": {"tool": "report", "cron": "0 2 * * *"}}"#;
+        let schedules = serde_json::from_str(declared).unwrap();
+        let tools = ["other", ANY_TOOL].map(|name| ToolSpec {
+            name: name.into(),
+            ..ToolSpec::default()
+        });
+        assert_eq!(find_unrunnable(&schedules, &tools), None);
+        assert!(find_unrunnable(&schedules, &tools[..1]).is_some());
+    }
+}

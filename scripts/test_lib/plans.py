@@ -137,9 +137,9 @@ def _build(selected: Collection[str], languages: Collection[str]) -> Stage:
 def _simulations(*, is_gate: bool) -> list[Stage]:
     """These run one at a time, and start early enough to use the cores that packaging leaves idle."""
     runs = {
-        "simulation": ["--seeds", "5" if is_gate else _SIMULATION_SEEDS],
-        "scheduling": ["--scheduling", "--seeds", "4" if is_gate else "12"],
-        "schedules": ["--cron", "--seeds", "3" if is_gate else "10"],
+        "simulation": ["--seeds", _SIMULATION_SEEDS],
+        "scheduling": ["--scheduling", "--seeds", "12"],
+        "schedules": ["--cron", "--seeds", "10"],
     }
     if not is_gate:
         runs["known bugs"] = ["--seeds", "300", "--bugs", "--passed", _SIMULATION_SEEDS]

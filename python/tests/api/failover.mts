@@ -70,7 +70,9 @@ const turn = follow((api, options) => {
   const headers = { ...options.headers, "Idempotency-Key": crypto.randomUUID() };
   return api.POST("/v1/stream/greet_in_turn", { ...options, headers, fetch: dropFirstBody, params: { query } });
 });
-for await (const token of turn) assert.equal(token, "hello");
+const tokens = [];
+for await (const token of turn) tokens.push(token);
+assert.deepEqual(tokens, ["hello"]);
 assert.deepEqual(keys, [keys[0], keys[0]]);
 
 // A call whose outcome is unknown runs once, without a key and with a new key in each attempt.

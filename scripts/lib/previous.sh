@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The previous release, for the test of mixed clusters. It is built once per machine, by its own scripts.
-previous_commit=3cf7569437d85e760bbb0b29749e2589ce7b2097
+previous_commit=8c924b53b89b6cd48116e4397db298d4deac15e0
 previous_dir=$cache/release-${previous_commit:0:8}
 
 need_previous() {

@@ -23,6 +23,7 @@ EXAMPLES = {
     "format-5": 58,
     "format-6": 64,
     "format-7": 66,
+    "format-8": 75,
 }
 # Parts of an example's name that are different in each run.
 CHANGING = {

@@ -137,6 +137,17 @@ fn killed_nodes_of_format_7_open() {
     opens("format-7", "cluster", &[]);
 }
 
+/// This also continues the declared schedules, and uses the pinned events without the archive.
+#[test]
+fn a_stopped_node_of_format_8_opens() {
+    opens("format-8", "stopped", &[]);
+}
+
+#[test]
+fn killed_nodes_of_format_8_open() {
+    opens("format-8", "cluster", &[]);
+}
+
 /// Unpack a recorded cluster.
 fn unpack(format: &str, name: &str, folder: &Path) {
     let archive = earlier().join(format).join(format!("{name}.tar.xz"));
@@ -298,4 +309,9 @@ fn documented_examples_of_format_6_work() {
 #[test]
 fn documented_examples_of_format_7_work() {
     examples_work("format-7");
+}
+
+#[test]
+fn documented_examples_of_format_8_work() {
+    examples_work("format-8");
 }

@@ -35,6 +35,7 @@ RELEASES = {
     "0.5.0": ("d647112f", ["call", "job", "step", "wait"]),
     "0.6.0": ("07025ba7", ["call", "job", "step", "wait", "workflow"]),
     "0.7.0": ("3cf75694", ["call", "job", "step", "wait", "workflow"]),
+    "0.8.0": ("8c924b53", ["call", "job", "step", "wait", "workflow"]),
     TODAY: ("", ["call", "job", "step", "wait", "workflow"]),
 }
 ARGUMENTS = {"typed_arguments": {"line": {"size": "s", "price": "1"}, "day": "2030-01-02", "pair": [1, 2]}}
@@ -177,7 +178,7 @@ def test_every_difference_has_a_reason(nodes: Nodes, deploy: Callable[[str], str
     assert {program: outcome(nodes, release, program) for program in expected} == expected
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0", "0.7.0"])
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"])
 def test_stored_steps_are_replayed_after_an_upgrade(
     nodes: Nodes, deploy: Callable[[str], str], release: str
 ) -> None:

@@ -30,6 +30,7 @@ archive = {{ url = "{folder}/archive" }}
     [
         ("format-6", "archive", ["waits", "journals"], ["shop", "agent"]),
         ("format-7", "backup", ["journals"], ["shop"]),
+        ("format-8", "archive", ["journals"], ["shop"]),
     ],
 )
 def test_recorded_journals_replay(release, backup, checks, other_pools, tmp_path):

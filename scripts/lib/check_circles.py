@@ -23,8 +23,8 @@ LAYERS = {
         messages request peers listen telemetry system quota failure tasks locks
     """,
     "storage": """
-        restore backup base memory state_store log_store fold job_changes traits snapshot segment
-        replay head codec lineage identity tree records file_store rocks priority sha256 sync error
+        restore backup base memory loss state_store log_store fold job_changes traits snapshot segment
+        replay head codec lineage identity tree records file_store wal rocks priority sha256 sync error
     """,
 }
 # A path from the root of a crate, such as ("calls", "accept").

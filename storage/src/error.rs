@@ -5,8 +5,9 @@ use std::io;
 
 /// End of every message about damage: how to recover. All nodes can report the same damage after a bug, so no hint may
 /// lead to the loss of the last copy.
-pub(crate) const DAMAGE_HINT: &str = "hint: keep the data directory; if the other nodes are healthy, replace this \
-     node with `snakepit cluster replace`; if they report the same error, run the release that worked before";
+pub const DAMAGE_HINT: &str = "hint: keep the data directory, and put back any files that were removed; if the other \
+     nodes are healthy, replace this node with `snakepit cluster replace`; if they report the same error, restore a backup, \
+     or after an upgrade, run the release that worked before";
 
 /// What to do with a format that this build cannot read.
 pub(crate) fn version_hint(version: u32, supported: u32) -> &'static str {

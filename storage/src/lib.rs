@@ -9,6 +9,7 @@
 //! | [`restore`] | Builds a new data directory from a backup or from stopped nodes |
 //! | [`backup`], [`base`] | Copies of the event log, and saved states from which a replay can begin |
 //! | [`memory`] | Both stores in memory, for tests and simulation |
+//! | [`loss`] | Finds out whether a stopped node has lost writes |
 //! | [`state_store`] | Events and rows. Each apply is one atomic write |
 //! | [`log_store`] | The Raft log, its vote and its marks. Writes are flushed in groups |
 //! | `fold`, `job_changes` | Computes the effects of applying entries, for both state stores |
@@ -18,7 +19,7 @@
 //! | [`codec`] | All byte formats |
 //! | [`lineage`], [`identity`] | Which history a cluster has; which node owns a data directory, and its layout |
 //! | [`tree`], `records` | The Merkle tree; the records that the stores exchange with Raft |
-//! | [`file_store`], `rocks`, [`priority`], `sync`, [`error`] | Local or remote files, RocksDB options, CPU priorities, locks and errors |
+//! | [`file_store`], `wal`, `rocks`, [`priority`], `sync`, [`error`] | Local or remote files, RocksDB's WALs and options, CPU priorities, locks and errors |
 
 pub mod backup;
 pub mod base;
@@ -31,6 +32,7 @@ pub mod identity;
 mod job_changes;
 pub mod lineage;
 pub mod log_store;
+pub mod loss;
 pub mod memory;
 pub mod priority;
 mod records;
@@ -44,6 +46,7 @@ pub mod state_store;
 mod sync;
 pub mod traits;
 pub mod tree;
+mod wal;
 
 pub use backup::Backup;
 pub use codec::{RowsDigest, StoredEvent};

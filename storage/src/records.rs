@@ -1,6 +1,8 @@
 //! The records that both stores exchange with Raft.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -16,6 +18,23 @@ pub struct EntryId {
     pub term: u64,
     /// Its index in the log, from 0.
     pub index: u64,
+}
+
+impl EntryId {
+    /// Whether no Raft log can contain both entries. Each index has one entry, and terms never decrease.
+    pub fn conflicts_with(self, other: Self) -> bool {
+        match self.index.cmp(&other.index) {
+            Ordering::Less => self.term > other.term,
+            Ordering::Equal => self.term != other.term,
+            Ordering::Greater => self.term < other.term,
+        }
+    }
+}
+
+impl fmt::Display for EntryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "entry {} of term {}", self.index, self.term)
+    }
 }
 
 /// A Raft vote.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use snakepit_machine::{JobQueue, NodesRow, Outcome, ReadyKey, Row, RowKey};
 use snakepit_proto::lineage::HistoryRank;
@@ -17,6 +17,15 @@ use crate::snapshot::SnapshotManifest;
 
 /// Called once when a write is on disk or has failed.
 pub type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+/// Start a write to the log, and wait until it is on disk.
+pub(crate) fn wait_for_flush(start: impl FnOnce(Flushed) -> io::Result<()>) -> io::Result<()> {
+    let (sender, receiver) = mpsc::sync_channel(1);
+    start(Box::new(move |result| {
+        let _ = sender.send(result);
+    }))?;
+    receiver.recv().map_err(io::Error::other)?
+}
 
 /// Gets the rows of open jobs, queues, timers, attempts, counts and pauses that one write has changed; `None` for deleted
 /// ones. It must not call the store.
@@ -181,6 +190,11 @@ pub trait StateStorage: Send + Sync + 'static {
     /// Create a folder for receiving a snapshot, on the file system of the state. Files of an interrupted transfer
     /// are kept, so that it can continue.
     fn staging(&self, snapshot_id: &str) -> io::Result<PathBuf>;
+    /// The position of an event of this state that a later snapshot, in a received folder, has replaced or lacks. `None` if
+    /// there is none, or the events can't be compared.
+    fn event_missing_from(&self, _staged: &Path) -> Option<u64> {
+        None
+    }
     /// Check a received folder against its manifest, and replace the state with it.
     fn install_snapshot(&self, staged: &Path) -> io::Result<SnapshotRef>;
 }

@@ -20,7 +20,8 @@ use snakepit_report::notes::Progress;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::base::{Base, Claims};
 use snakepit_storage::replay::{Replayed, VerifiedHead, continue_in_threads};
-use snakepit_storage::{Replay, ReplayError, ReplayedRows, RowsDigest, StoredEvent};
+use snakepit_storage::restore::StoppedNodes;
+use snakepit_storage::{Replay, ReplayError, ReplayedRows, RowsDigest, StoredEvent, loss};
 use tokio::runtime::Handle;
 
 use self::digests::Digests;
@@ -71,6 +72,8 @@ pub struct NodeLog {
     pub base: u64,
     /// Hash of the last event that all nodes have.
     common_hash: Option<[u8; 32]>,
+    /// How a stopped node or its cluster has lost writes. Its events are verified anyway.
+    loss: Option<Error>,
     /// The first problem found. It has the kind `Unavailable` if the node did not respond.
     pub fault: Option<Error>,
     /// Whether the only problem is an event with a field that this release does not know.
@@ -210,6 +213,12 @@ fn backup(path: &Path, notes: Notes) -> Result<NodeLog> {
 
 /// The stopped nodes and the backups in these directories.
 pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<NodeLog>> {
+    let data_dirs = dirs.iter().filter(|dir| !is_backup(dir));
+    let data_dirs = data_dirs.map(|dir| source::data_dirs(dir));
+    // Equal events up to the shortest log don't show that all nodes have the same commits.
+    let conflict = StoppedNodes::open(&data_dirs.collect::<Result<Vec<_>>>()?.concat())
+        .ok()
+        .and_then(|nodes| nodes.check_commits().err());
     let mut nodes = Vec::new();
     for dir in dirs {
         if is_backup(dir) {
@@ -218,6 +227,7 @@ pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<NodeLog>> {
         }
         for dir in source::data_dirs(dir)? {
             let store = source::open(&dir)?;
+            let loss = loss::check(&dir).err().map(Error::failed);
             let (_, root) = store.tree_head();
             let state = store.with_view(|view| {
                 let (position, chain_head) = view.chain_head()?;
@@ -234,9 +244,13 @@ pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<NodeLog>> {
                 name: dir.display().to_string(),
                 state: state.map_err(Error::failed)?,
                 source: Some(LogSource::Node(store, dir)),
+                loss,
                 ..Default::default()
             });
         }
+    }
+    if let Some(node) = nodes.iter_mut().max_by_key(|node| node.state.position) {
+        node.loss = node.loss.take().or(conflict.map(Error::failed));
     }
     Ok(nodes)
 }
@@ -276,7 +290,7 @@ pub async fn verify_all(
                 Err(fault) => node.fault = Some(fault),
             }
         }
-        node.fault = node.fault.take().or(files.err());
+        node.fault = node.fault.take().or(files.err()).or(node.loss.take());
     }
     compare(nodes, common);
     // This comes last, so that a forged field cannot hide the proof of its forgery.

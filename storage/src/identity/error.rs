@@ -49,7 +49,7 @@ pub enum IdentityError {
     #[error(
         "{dir} contains data but no readable identity.json: {reason}; hint: restore that file from a copy; if \
          there is none and the other nodes are healthy, keep this directory, and replace the node with `snakepit \
-         cluster replace`"
+         cluster replace`; otherwise restore a backup"
     )]
     Unreadable {
         /// The directory.
@@ -90,6 +90,21 @@ pub enum IdentityError {
         /// The directory.
         dir: String,
         /// Where the restored cluster answers.
+        reason: String,
+    },
+    /// It has commits that the cluster has lost.
+    #[error(
+        "{dir} cannot rejoin its cluster, because {reason}; hint: keep this directory, which may have their only copy, \
+         and choose one history: to keep these writes and drop what the other nodes have accepted since, stop all nodes \
+         and restore from this directory alone, with `snakepit restore {dir}` or `snakepit cluster up --from {dir} --dir \
+         NEW`; to give them up, run `snakepit cluster replace {node}`"
+    )]
+    Diverged {
+        /// The directory.
+        dir: String,
+        /// The node that it belongs to.
+        node: u64,
+        /// The conflict.
         reason: String,
     },
     /// This user may not use it.

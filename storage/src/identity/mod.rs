@@ -4,6 +4,7 @@
 //! <data>/identity.json        cluster, node, incarnation, format
 //! <data>/lock                 locked while a process has the directory open
 //! <data>/raft/                RocksDB: the Raft log
+//! <data>/raft.synced          the last synced write of the Raft log
 //! <data>/state/current.json   number of the current generation of the state
 //! <data>/state/<generation>/  RocksDB: events and rows
 //! <data>/snapshots/<id>/      complete snapshots
@@ -38,6 +39,8 @@ pub(crate) const FIRST_FORMAT_VERSION: u32 = 1;
 pub const REMOVED: &str = "the node was removed from its cluster";
 /// How the reason begins if a restored cluster has retired a directory. It never changes either.
 const REPLACED: &str = "a restored cluster has replaced this one";
+/// How the reason begins if the cluster has lost commits that a directory has. It never changes either.
+const DIVERGED: &str = "it has committed writes that the other nodes have lost";
 
 /// Maximum length of a cluster id, in bytes.
 pub const CLUSTER_ID_BYTES_MAX: usize = 128;
@@ -67,6 +70,11 @@ impl DataDir {
     /// The Raft log.
     pub fn raft(&self) -> PathBuf {
         self.root.join("raft")
+    }
+
+    /// The file that shows whether the Raft log has lost writes.
+    pub(crate) fn sync_mark(&self) -> PathBuf {
+        self.root.join("raft.synced")
     }
 
     /// The generations of the state.
@@ -188,11 +196,6 @@ impl Identity {
         })
     }
 
-    /// Undo [`Self::retire`]. Take a [`DataLock`] first.
-    pub fn reinstate(dir: &Path) -> Result<(), IdentityError> {
-        Self::retire(dir, "")
-    }
-
     /// Retire a directory: no node can start with it any more.
     pub fn retire(dir: &Path, reason: &str) -> Result<(), IdentityError> {
         Self::change(dir, |identity| identity.retired = reason.to_owned())
@@ -204,6 +207,31 @@ impl Identity {
             identity.retired = format!("{REPLACED}, and answers at {address}");
             identity.replaced_by = rank;
         })
+    }
+
+    /// Retire a directory because the cluster contradicts its commits. This can't be undone.
+    pub fn retire_diverged(dir: &Path, conflict: &str) -> Result<(), IdentityError> {
+        Self::retire(dir, &format!("{DIVERGED} ({conflict})"))
+    }
+
+    /// Fails after [`Self::retire_diverged`].
+    pub(crate) fn check_not_diverged(&self, dir: &Path) -> Result<(), IdentityError> {
+        match self.retired.starts_with(DIVERGED) {
+            true => Err(IdentityError::Diverged {
+                dir: dir.display().to_string(),
+                node: self.node_id,
+                reason: self.retired.clone(),
+            }),
+            false => Ok(()),
+        }
+    }
+
+    /// The incarnation of a directory, also during a restore; empty if it has none.
+    pub(crate) fn incarnation_in(data: &DataDir) -> io::Result<String> {
+        let finished = read_if_exists(&data.identity())?;
+        let bytes = finished.or(read_if_exists(&data.unfinished())?);
+        let identity = bytes.and_then(|bytes| serde_json::from_slice::<Self>(&bytes).ok());
+        Ok(identity.unwrap_or_default().incarnation)
     }
 
     /// Give an empty directory the id that a cluster has chosen for it. `configured_id` is the one in the settings.
@@ -267,6 +295,7 @@ impl Identity {
     }
 
     fn check(&self, dir: &Path, node_id: u64, cluster: Option<&str>) -> Result<(), IdentityError> {
+        self.check_not_diverged(dir)?;
         let dir = dir.display().to_string();
         if let Some(configured) = cluster
             && configured != self.cluster_id

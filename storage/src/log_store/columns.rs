@@ -5,12 +5,13 @@ use std::io;
 use std::path::Path;
 
 use rocksdb::{
-    ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, ErrorKind, Options,
+    ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, ErrorKind,
+    FlushOptions, Options,
 };
 
-use super::torn_write::ends_with_torn_write;
 use crate::error::{damaged, rocksdb_error};
 use crate::rocks;
+use crate::wal::ends_with_torn_write;
 
 pub(super) const LOG: &str = "log";
 pub(super) const META: &str = "meta";
@@ -25,6 +26,12 @@ pub(super) fn open(path: &Path) -> io::Result<DB> {
 /// Open the log of a stopped node. Nothing in its folder changes.
 pub(super) fn open_read_only(path: &Path) -> io::Result<DB> {
     open_as(path, Access::ReadOnly)
+}
+
+/// Like [`open_read_only`], for a log that is known to be damaged. It ends before the first damage that RocksDB finds.
+pub(super) fn salvage(path: &Path) -> io::Result<DB> {
+    open_with(path, Access::ReadOnly, DBRecoveryMode::PointInTime)
+        .map_err(rocksdb_error("read the rest of the raft log"))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,10 +72,14 @@ fn open_with(
     let mut options = rocks::instance_options(WAL_BYTES_MAX);
     options.set_wal_recovery_mode(recovery_mode);
     options.set_use_fsync(false);
+    // Otherwise an old WAL could have the only copy of the vote, and its loss would leave no gap in the sequence numbers.
+    options.set_atomic_flush(true);
     // After a failed sync, the process ends, and the kernel may show data that is not on the disk. At the next start,
     // RocksDB must therefore write the log again to new files, and sync them.
-    let options = options.get_options_from_string("avoid_flush_during_recovery=false")?;
+    let mut options = options.get_options_from_string("avoid_flush_during_recovery=false")?;
     let columns = known.into_iter().chain(unknown);
+    // Otherwise even a read-only open would create a missing folder.
+    options.create_if_missing(access == Access::ReadWrite);
     match access {
         Access::ReadWrite => DB::open_cf_descriptors(&options, path, columns),
         Access::ReadOnly => DB::open_cf_descriptors_read_only(&options, path, columns, false),
@@ -89,6 +100,13 @@ fn column(write_buffer_bytes: usize) -> Options {
 pub(super) fn handle<'a>(db: &'a DB, name: &str) -> io::Result<&'a ColumnFamily> {
     db.cf_handle(name)
         .ok_or_else(|| damaged(format_args!("the raft log has no column {name}")))
+}
+
+/// Write all columns to tables, and wait for that.
+pub(super) fn flush(db: &DB) -> io::Result<()> {
+    let columns = [handle(db, LOG)?, handle(db, META)?];
+    db.flush_cfs_opt(&columns, &FlushOptions::default())
+        .map_err(rocksdb_error("flush the raft log"))
 }
 
 #[cfg(test)]

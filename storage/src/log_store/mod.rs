@@ -4,10 +4,11 @@
 //! (`writer.rs`). Reads include queued changes: new entries come from memory, older ones from disk.
 
 mod columns;
+mod live_wal;
+mod mark;
 mod queue;
 mod read;
 mod recover;
-mod torn_write;
 mod writer;
 
 use std::io;
@@ -18,6 +19,8 @@ use std::thread::JoinHandle;
 
 use rocksdb::DB;
 
+use self::live_wal::LiveWal;
+pub(crate) use self::mark::SyncMark;
 use self::queue::{Change, LogState};
 pub(crate) use self::read::StoppedLog;
 use crate::error::invalid_input;
@@ -25,7 +28,7 @@ use crate::identity::DataDir;
 use crate::records::{EntryId, LogEntry, VoteRecord};
 use crate::rocks;
 use crate::sync::lock;
-use crate::traits::{Flushed, LogStorage};
+use crate::traits::{Flushed, LogStorage, wait_for_flush};
 
 /// Size of the queued payloads at which callers have to wait, in bytes.
 const QUEUE_BYTES_MAX: usize = 256 << 20;
@@ -77,26 +80,47 @@ impl Shared {
 pub struct LogStore {
     shared: Arc<Shared>,
     writer: Option<JoinHandle<()>>,
+    live_wal: Mutex<LiveWal>,
 }
 
 impl LogStore {
-    /// Open the log in a data directory, or create it.
+    /// Open the log in a data directory, or create it. This accepts the log as it is, and resets its sync mark, so a node must
+    /// call [`loss::check`](crate::loss::check) first.
     ///
     /// # Errors
     ///
     /// `InvalidData` if the log is damaged, `Unsupported` if this build does not support its format.
     pub fn open(data: &Path) -> io::Result<Self> {
-        let path = DataDir::new(data).raft();
+        let data = DataDir::new(data);
+        let path = data.raft();
         crate::identity::make_dir(&path)?;
-        let shared = Arc::new(Shared::new(columns::open(&path)?)?);
+        let db = columns::open(&path)?;
+        if !recover::has_format(&db)? {
+            recover::write_format(&db)?;
+        }
+        let shared = Arc::new(Shared::new(db)?);
+        let mark = SyncMark::create(&data, shared.db.latest_sequence_number())?;
         let writer_shared = Arc::clone(&shared);
         let writer = std::thread::Builder::new()
             .name("raft-log-writer".into())
-            .spawn(move || writer::run(&writer_shared))?;
+            .spawn(move || writer::run(&writer_shared, mark))?;
         Ok(Self {
             shared,
             writer: Some(writer),
+            live_wal: Mutex::new(LiveWal::new(&path)),
         })
+    }
+
+    /// Write all queued changes to tables, so that the log needs no WAL until its next write.
+    pub fn flush(&self) -> io::Result<()> {
+        wait_for_flush(|flushed| self.append(Vec::new(), flushed))?;
+        columns::flush(&self.shared.db)
+    }
+
+    /// What has happened to the WAL, if it was deleted or truncated. Its writes are then only in memory, until [`Self::flush`]
+    /// saves them and starts a new WAL.
+    pub fn wal_damage(&self) -> io::Result<Option<String>> {
+        lock(&self.live_wal).damage(&self.shared.db)
     }
 
     /// Free the memory that many writes have filled. Returns whether RocksDB had much.
@@ -124,16 +148,17 @@ impl Drop for LogStore {
     }
 }
 
-/// Check that entries are consecutive and follow the log.
+/// Check that entries are consecutive and follow the log, and that their terms never decrease.
 pub(crate) fn check_follows(last: Option<EntryId>, entries: &[LogEntry]) -> io::Result<()> {
     let mut previous = last;
     for entry in entries {
         if let Some(previous) = previous
-            && previous.index.checked_add(1) != Some(entry.id.index)
+            && (previous.index.checked_add(1) != Some(entry.id.index)
+                || entry.id.term < previous.term)
         {
             return Err(invalid_input(format_args!(
-                "entry {} does not follow entry {}",
-                entry.id.index, previous.index
+                "{} does not follow {previous}",
+                entry.id
             )));
         }
         previous = Some(entry.id);

@@ -10,7 +10,7 @@ use super::{Shared, columns};
 use crate::codec::{keys, log_entry};
 use crate::error::{damaged, rocksdb_error};
 use crate::identity::DataDir;
-use crate::records::{EntryId, LogEntry};
+use crate::records::{EntryId, LogEntry, VoteRecord};
 use crate::sync::lock;
 
 /// How often an entry may be missing on disk, because the log was truncated or purged during the read.
@@ -140,9 +140,31 @@ impl StoppedLog {
         Shared::new(columns::open_read_only(&data.raft())?).map(Self)
     }
 
+    /// Open what is left of a log that has lost writes. It may have gaps.
+    pub(crate) fn salvage(data: &DataDir) -> io::Result<Self> {
+        Shared::new(columns::salvage(&data.raft())?).map(Self)
+    }
+
     /// The last entry.
     pub(crate) fn last(&self) -> Option<EntryId> {
         lock(&self.0.state).last
+    }
+
+    pub(crate) fn vote(&self) -> Option<VoteRecord> {
+        lock(&self.0.state).vote
+    }
+
+    /// The last entry that is known to be committed.
+    pub(crate) fn committed(&self) -> Option<EntryId> {
+        let state = lock(&self.0.state);
+        state.committed.max(state.purged)
+    }
+
+    /// The entry at an index. If that was purged, the last purged entry.
+    pub(crate) fn entry_near(&self, index: u64) -> Option<EntryId> {
+        let purged = lock(&self.0.state).purged;
+        let stored = || Some(entries(&self.0, index..=index, 0).ok()?.first()?.id);
+        purged.filter(|id| id.index >= index).or_else(stored)
     }
 
     /// Read the next entries after an applied one. Empty if there are none, or if those of this log were never committed:

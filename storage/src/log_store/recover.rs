@@ -10,9 +10,9 @@ use crate::codec::{self, Framed, keys, log_entry, meta};
 use crate::error::{damaged, rocksdb_error};
 use crate::records::EntryId;
 
-/// Read the vote, the marks and the bounds of the log. A new log gets its format version.
+/// Read the vote, the marks and the bounds of the log.
 pub(super) fn recover(db: &DB) -> io::Result<LogState> {
-    check_format(db)?;
+    has_format(db)?;
     let mut state = LogState::default();
     state.vote = read(db, meta::VOTE_KEY)?;
     state.committed = read(db, meta::COMMITTED_KEY)?.flatten();
@@ -53,10 +53,16 @@ fn contains(db: &DB, state: &LogState, entry: Option<EntryId>) -> io::Result<boo
     }
 }
 
-fn check_format(db: &DB) -> io::Result<()> {
-    if let Some(bytes) = get(db, meta::FORMAT_KEY)? {
-        return Ok(meta::check_format("the raft log", &bytes)?);
-    }
+/// A log without a format version is new, and [`LogStore::open`](super::LogStore::open) writes it.
+pub(super) fn has_format(db: &DB) -> io::Result<bool> {
+    let Some(bytes) = get(db, meta::FORMAT_KEY)? else {
+        return Ok(false);
+    };
+    meta::check_format("the raft log", &bytes)?;
+    Ok(true)
+}
+
+pub(super) fn write_format(db: &DB) -> io::Result<()> {
     let column = columns::handle(db, columns::META)?;
     let mut options = rocksdb::WriteOptions::default();
     options.set_sync(true);

@@ -5,8 +5,9 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use rocksdb::{CompactOptions, DB, FlushOptions, Range, WriteBatch, WriteOptions};
+use rocksdb::{CompactOptions, DB, Range, WriteBatch, WriteOptions};
 
+use super::mark::SyncMark;
 use super::queue::{Batch, Change};
 use super::{DELETE_ONE_BY_ONE_MAX, Shared, TAIL_BYTES_MAX, columns};
 use crate::codec::{self, keys, log_entry, meta};
@@ -22,7 +23,7 @@ const BUFFER_BYTES_MAX: usize = 1 << 20;
 
 /// Run until the store is closed and all queued writes are on disk. If a write fails, abort the process: after a
 /// failed fsync, the content of the disk is unknown, and a retry would only hide that.
-pub(super) fn run(shared: &Arc<Shared>) {
+pub(super) fn run(shared: &Arc<Shared>, mut mark: SyncMark) {
     let mut value = Vec::new();
     let mut cleaner = Cleaner::default();
     loop {
@@ -47,6 +48,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
             tracing::error!(%error, "cannot write the raft log; aborting, because a failed flush cannot be retried");
             std::process::abort();
         }
+        mark.advance(shared.db.latest_sequence_number());
         lock(&shared.state)
             .tail
             .evict(batch.last_write, TAIL_BYTES_MAX);
@@ -108,13 +110,11 @@ fn unused_bytes(db: &DB, through: u64) -> u64 {
 
 fn free_space(db: &DB, through: u64) -> io::Result<()> {
     let log = columns::handle(db, columns::LOG)?;
-    let meta = columns::handle(db, columns::META)?;
     if let Err(error) = delete_purged_files(db, log, through) {
         tracing::warn!(%error, "files with purged log entries are compacted instead of deleted");
     }
     // The WAL can be deleted once all columns are flushed.
-    db.flush_cfs_opt(&[log, meta], &FlushOptions::default())
-        .map_err(rocksdb_error("flush the raft log"))?;
+    columns::flush(db)?;
     let mut options = CompactOptions::default();
     options.set_exclusive_manual_compaction(false);
     db.compact_range_cf_opt(log, None::<&[u8]>, Some(keys::number(through)), &options);

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Mutex;
 
 use crate::log_store::check_follows;
+use crate::loss::LogLoss;
 use crate::records::{EntryId, LogEntry, VoteRecord};
 use crate::sync::lock;
 use crate::traits::{Flushed, LogStorage};
@@ -19,6 +20,10 @@ pub struct MemoryLogStore {
     durable: Mutex<Inner>,
     /// Callbacks of the writes since the last sync.
     callbacks: Mutex<Vec<Flushed>>,
+    /// The durable log at its last purge, when RocksDB would have flushed it to tables.
+    flushed: Mutex<Inner>,
+    /// The sync mark.
+    mark: Mutex<u64>,
 }
 
 #[derive(Clone, Default)]
@@ -27,6 +32,8 @@ struct Inner {
     purged: Option<EntryId>,
     vote: Option<VoteRecord>,
     committed: Option<EntryId>,
+    /// Stands for RocksDB's sequence number.
+    syncs: u64,
 }
 
 impl Inner {
@@ -56,7 +63,13 @@ impl MemoryLogStore {
     pub fn sync(&self) {
         let callbacks = std::mem::take(&mut *lock(&self.callbacks));
         if !callbacks.is_empty() {
-            *lock(&self.durable) = lock(&self.inner).clone();
+            lock(&self.inner).syncs += 1;
+            let log = lock(&self.inner).clone();
+            if log.purged != lock(&self.flushed).purged {
+                *lock(&self.flushed) = log.clone();
+            }
+            *lock(&self.mark) = log.syncs;
+            *lock(&self.durable) = log;
             call_all(callbacks);
         }
     }
@@ -73,8 +86,24 @@ impl MemoryLogStore {
         } else {
             &self.inner
         };
+        self.reopen(log)
+    }
+
+    /// The log without its WAL.
+    pub fn without_wal(&self) -> Self {
+        self.reopen(&self.flushed)
+    }
+
+    /// What a starting node would find.
+    pub fn loss(&self) -> Option<LogLoss> {
+        LogLoss::unless_reached(lock(&self.durable).syncs, *lock(&self.mark))
+    }
+
+    fn reopen(&self, log: &Mutex<Inner>) -> Self {
         let durable = lock(log).clone();
         Self {
+            flushed: Mutex::new(lock(&self.flushed).clone()),
+            mark: Mutex::new(*lock(&self.mark)),
             inner: Mutex::new(durable.clone()),
             has_disk: true,
             durable: Mutex::new(durable),

@@ -1,7 +1,6 @@
 //! The last steps of a restore: a state with the events of an old cluster becomes that of the only node of a new one.
 
 use std::io;
-use std::sync::mpsc;
 
 use snakepit_machine::{Body, Command, Limits, Proposal};
 
@@ -9,7 +8,7 @@ use crate::lineage::{INDEX_STEP, restores_before};
 use crate::records::{
     ApplyEntry, EntryId, EntryPayload, MembershipRecord, NodeAddress, VoteRecord,
 };
-use crate::traits::{Flushed, LogStorage, StateStorage};
+use crate::traits::{LogStorage, StateStorage, wait_for_flush};
 
 /// A completed step of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,8 +83,8 @@ impl Founding {
             node_id,
             committed: false,
         };
-        wait(|flushed| log.save_vote(vote, flushed))?;
-        wait(|flushed| log.purge(id(1), flushed))?;
+        wait_for_flush(|flushed| log.save_vote(vote, flushed))?;
+        wait_for_flush(|flushed| log.purge(id(1), flushed))?;
         on_step(Step::Voted)
     }
 
@@ -116,13 +115,4 @@ fn apply(state: &impl StateStorage, id: EntryId, payload: EntryPayload) -> io::R
         outcome.map_err(io::Error::other)?;
     }
     Ok(())
-}
-
-/// Start a write to the log, and wait until it is on disk.
-fn wait(start: impl FnOnce(Flushed) -> io::Result<()>) -> io::Result<()> {
-    let (sender, receiver) = mpsc::sync_channel(1);
-    start(Box::new(move |result| {
-        let _ = sender.send(result);
-    }))?;
-    receiver.recv().map_err(io::Error::other)?
 }

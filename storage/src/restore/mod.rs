@@ -4,6 +4,7 @@
 //! Until the last step, no node can start with the directory, and the next restore removes what an interrupted one has
 //! left.
 
+mod conflicts;
 mod founding;
 mod from_base;
 mod later;
@@ -117,6 +118,8 @@ pub struct Restored {
     /// Whether acknowledged writes may be missing, because too few data directories were given, or because the source is
     /// a continuous backup.
     pub may_lack_writes: bool,
+    /// The data directories whose Raft logs have lost writes.
+    pub shortened_logs: Vec<PathBuf>,
     /// Whether the restored cluster takes the place of the old one.
     pub replaces: bool,
     /// The subjects that were erased after the restored moment, and are erased again.
@@ -143,6 +146,9 @@ pub fn restore(
 ) -> io::Result<Restored> {
     let needed = Body::RestoreCluster(RestoreCluster::default()).since();
     check_version(node, needed, "a restored cluster")?;
+    if let RestoreSource::Nodes(nodes) = source {
+        nodes.check_commits()?;
+    }
     let _lock = DataLock::acquire(&node.dir)?;
     let mut damage = Damage::default();
     let mut reason = None;
@@ -195,6 +201,7 @@ fn attempt(
     if let RestoreSource::Nodes(nodes) = source {
         nodes.check_history(&state)?;
         restored.may_lack_writes = apply_log(nodes, options.until, &state)?;
+        restored.shortened_logs = nodes.shortened_logs();
     }
     if has_jobs(&state)? {
         check_version(node, JOBS_SINCE, "a cluster with jobs")?;
@@ -256,6 +263,7 @@ fn attempt(
         }
         on_step(step, &state)
     })?;
+    log.flush()?;
     Identity::finish_restore(&node.dir)?;
     Ok(restored)
 }

@@ -1,10 +1,12 @@
 //! Reads the data directories of stopped nodes of one cluster, of this release or an earlier one. Nothing in them changes.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::conflicts::{self, Commits};
 use crate::codec::base::Header;
 use crate::codec::payload::{self, PayloadKind};
 use crate::codec::{self, StoredEvent, meta};
@@ -14,6 +16,7 @@ use crate::head::StateSummary;
 use crate::identity::{DataDir, DataLock, FIRST_FORMAT_VERSION, Identity};
 use crate::lineage::History;
 use crate::log_store::StoppedLog;
+use crate::loss::LogLoss;
 use crate::records::{AppliedState, ApplyEntry, EntryId, EntryPayload, LogEntry, MembershipRecord};
 use crate::segment::SegmentFolder;
 use crate::state_store::db::StateDb;
@@ -33,6 +36,8 @@ struct StoppedNode {
     db: StateDb,
     /// A restore to an earlier moment does not need the log.
     log: io::Result<StoppedLog>,
+    /// Whether the log has lost synced writes. What is left of it is used, but proves nothing.
+    is_shortened: bool,
     _lock: DataLock,
 }
 
@@ -60,10 +65,15 @@ impl StoppedNode {
             Some(bytes) => codec::decode(&bytes)?,
         };
         check_version(applied.machine_version)?;
+        let is_shortened = LogLoss::find(&data, || applied.last).is_ok_and(|loss| loss.is_some());
         Ok(Self {
             dir: dir.to_owned(),
             summary: db.summary_with(applied)?,
-            log: StoppedLog::open(&data),
+            log: match is_shortened {
+                true => StoppedLog::salvage(&data),
+                false => StoppedLog::open(&data),
+            },
+            is_shortened,
             identity,
             db,
             _lock: lock,
@@ -75,10 +85,22 @@ impl StoppedNode {
         lineage::read(&self.db, self.summary.chain.position).ok()?
     }
 
-    /// The log, and the last entry that the node has.
-    fn log(&self) -> io::Result<(&StoppedLog, Option<EntryId>)> {
+    /// The last entry that the node has.
+    fn last(&self) -> Option<EntryId> {
+        let logged = self.log.as_ref().ok().and_then(StoppedLog::last);
+        logged.max(self.summary.applied.last)
+    }
+
+    fn commits(&self) -> Commits<'_> {
+        let (log, applied) = (self.log.as_ref().ok(), self.summary.applied.last);
+        Commits::new(&self.dir, log, applied, self.summary.chain.position)
+    }
+
+    /// The log; `None` if it is lost.
+    fn log(&self) -> io::Result<Option<&StoppedLog>> {
         match &self.log {
-            Ok(log) => Ok((log, log.last().max(self.summary.applied.last))),
+            Ok(log) => Ok(Some(log)),
+            Err(_) if self.is_shortened => Ok(None),
             Err(error) => {
                 let message = format!(
                     "the last writes cannot be read: {error}; hint: leave this directory out, or restore to an earlier \
@@ -109,11 +131,12 @@ impl StoppedNode {
         Ok(ApplyEntry { id, payload })
     }
 
-    /// Whether this is the present data directory of a member. A retired one may be an old copy.
+    /// Whether this is the present and complete data directory of a member. A retired one may be an old copy.
     fn is_member(&self, id: u64, membership: &MembershipRecord) -> bool {
         let known = membership.nodes.get(&id);
         self.identity.node_id == id
             && self.identity.retired.is_empty()
+            && !self.is_shortened
             && known.is_some_and(|known| known.incarnation == self.identity.incarnation)
     }
 }
@@ -205,8 +228,36 @@ impl StoppedNodes {
 
     /// Whether none of them has received anything from a cluster.
     pub fn are_empty(&self) -> bool {
-        let is_empty = |node: &StoppedNode| node.log().is_ok_and(|(_, last)| last.is_none());
+        let is_empty =
+            |node: &StoppedNode| node.log.is_ok() && !node.is_shortened && node.last().is_none();
         self.nodes.iter().all(is_empty)
+    }
+
+    /// The directories whose logs have lost synced writes.
+    pub(super) fn shortened_logs(&self) -> Vec<PathBuf> {
+        let shortened = self.nodes.iter().filter(|node| node.is_shortened);
+        shortened.map(|node| node.dir.clone()).collect()
+    }
+
+    /// Check that one history can contain the commits of all nodes.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidInput`, with the choices, if it can't.
+    pub fn check_commits(&self) -> io::Result<()> {
+        conflicts::check(&Vec::from_iter(self.nodes.iter().map(StoppedNode::commits)))
+    }
+
+    /// The nodes whose logs may continue the commits of all nodes, the latest first. The others end with entries that were
+    /// replaced.
+    fn continuations(&self) -> Vec<&StoppedNode> {
+        let commits = self.nodes.iter().filter_map(|node| node.commits().last);
+        let mut nodes = Vec::from_iter(&self.nodes);
+        if let Some(commit) = commits.max() {
+            nodes.retain(|node| !node.commits().log_overrules(commit));
+        }
+        nodes.sort_by_key(|node| Reverse(node.last()));
+        nodes
     }
 
     /// Addresses of the nodes for clients.
@@ -262,12 +313,8 @@ impl StoppedNodes {
             if (state.dropped() + 1..=position).contains(&chain.position)
                 && state.event(chain.position)?.hash != chain.hash
             {
-                return Err(damaged(format_args!(
-                    "event {} differs between {} and {}",
-                    chain.position,
-                    node.dir.display(),
-                    self.latest().dir.display()
-                )));
+                let evidence = format_args!("event {} differs", chain.position);
+                return Err(conflicts::error(&[&node.dir], &self.latest().dir, evidence));
             }
         }
         Ok(())
@@ -279,22 +326,29 @@ impl StoppedNodes {
         &self,
         mut visit: impl FnMut(Vec<ApplyEntry>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let logs = self.nodes.iter().map(StoppedNode::log);
-        let logs = logs.collect::<io::Result<Vec<_>>>()?;
-        let Some((log, _)) = logs.into_iter().max_by_key(|(_, last)| *last) else {
-            return Ok(());
-        };
+        for node in &self.nodes {
+            node.log()?;
+        }
         let latest = self.latest();
         let mut applied = latest.summary.applied.last;
-        loop {
-            let entries = log.after(applied)?;
-            let Some(last) = entries.last() else {
-                return Ok(());
-            };
-            applied = Some(last.id);
-            let entries = entries.iter().map(|entry| latest.decode(entry));
-            visit(entries.collect::<io::Result<_>>()?)?;
+        for node in self.continuations() {
+            let Some(log) = node.log()? else { continue };
+            loop {
+                let entries = match log.after(applied) {
+                    // Another log may have the entries in its gap.
+                    Err(_) if node.is_shortened => break,
+                    entries => entries?,
+                };
+                let Some(last) = entries.last() else { break };
+                applied = Some(last.id);
+                let entries = entries.iter().map(|entry| latest.decode(entry));
+                visit(entries.collect::<io::Result<_>>()?)?;
+            }
+            if !node.is_shortened {
+                break;
+            }
         }
+        Ok(())
     }
 
     /// Whether these directories have all acknowledged writes, because a majority of the voters is among them.
@@ -312,9 +366,13 @@ impl StoppedNodes {
             }
             Ok(())
         })?;
+        let nodes = self.continuations();
+        if nodes.iter().all(|node| node.is_shortened) {
+            // Not even the voters may be known.
+            return Ok(false);
+        }
         let is_here = |id: u64, membership: &MembershipRecord| {
-            let mut nodes = self.nodes.iter();
-            nodes.any(|node| node.is_member(id, membership))
+            nodes.iter().any(|node| node.is_member(id, membership))
         };
         Ok(memberships.iter().all(|membership| {
             membership.configs.iter().all(|voters| {

@@ -83,8 +83,11 @@ impl StateDb {
     pub(crate) fn open_read_only(path: &Path, segments: Arc<SegmentFolder>) -> io::Result<Self> {
         let db = columns::open_read_only(path)?;
         let this = Self::new(db, path, segments, Dropped::default());
-        let version = this.meta(meta::FORMAT_KEY)?;
-        meta::check_format("the state", version.as_deref().unwrap_or_default())?;
+        // The version is the first write. A state that has lost even that one is empty.
+        if this.db.latest_sequence_number() > 0 {
+            let version = this.meta(meta::FORMAT_KEY)?;
+            meta::check_format("the state", version.as_deref().unwrap_or_default())?;
+        }
         this.load_dropped()?;
         Ok(this)
     }

@@ -60,7 +60,7 @@ pub use self::view::StateView;
 pub use crate::codec::RowBytes;
 use crate::codec::RowsDigest;
 pub use crate::codec::keys::job_index::{JobGroup, JobTime};
-use crate::error::rows_error;
+use crate::error::{damaged, rows_error};
 use crate::head::{Head, StateSummary};
 use crate::identity::{DataDir, DataLock};
 use crate::job_changes::{JobEnds, ListenerSlot};
@@ -71,7 +71,7 @@ pub use crate::segment::{is_lost, is_unreachable};
 use crate::snapshot::{OtherSnapshots, SnapshotFolder, SnapshotManifest};
 use crate::sync::{lock, read};
 use crate::traits::{JobListener, StateStorage};
-use crate::{fold, rocks};
+use crate::{fold, rocks, wal};
 
 /// The state of one node. Clones share the same state.
 #[derive(Clone)]
@@ -126,7 +126,15 @@ impl StateStore {
         let generation = Generation::open(&data.state())?;
         let folder = SnapshotFolder::open(&data.snapshots(), generation.snapshot.as_deref())?;
         let segments = Arc::new(SegmentFolder::open(&data.archive())?);
-        let db = StateDb::open_with_cache(&generation.path(&data.state()), segments, cache_bytes)?;
+        let path = generation.path(&data.state());
+        // RocksDB could continue after a gap in the WALs. The Raft log has all entries from there on.
+        if wal::has_manifest(&path)? {
+            wal::IntactPrefix::read(&path)?.drop_the_rest()?;
+        } else if path.join("CURRENT").exists() {
+            let path = path.display();
+            return Err(damaged(format_args!("the state in {path} has no MANIFEST")));
+        }
+        let db = StateDb::open_with_cache(&path, segments, cache_bytes)?;
         if let Err(error) = archive::delete_leftovers(&db) {
             // A damaged row must not prevent the start, because only a running node can heal.
             tracing::warn!(%error, "unfinished segments cannot be deleted");
@@ -316,6 +324,10 @@ impl StateStorage for StateStore {
 
     fn staging(&self, snapshot_id: &str) -> io::Result<PathBuf> {
         self.with_snapshots(|folder| folder.staging(snapshot_id))
+    }
+
+    fn event_missing_from(&self, staged: &Path) -> Option<u64> {
+        self.compare_with_snapshot(staged).ok()?
     }
 
     fn install_snapshot(&self, staged: &Path) -> io::Result<SnapshotRef> {

@@ -11,11 +11,12 @@ use snakepit_proto::files::{file_error, sync};
 
 use super::db::StateDb;
 use super::generation::Generation;
-use super::{Snapshots, StateStore, read_only};
+use super::{Snapshots, StateStore, events, read_only};
 use crate::error::{damaged, invalid_input};
 use crate::head::StateSummary;
 use crate::identity::make_dir;
 use crate::records::SnapshotRef;
+use crate::replay::decode;
 use crate::segment::SegmentFolder;
 use crate::snapshot::{self, InstallStep, OtherSnapshots, SnapshotManifest, link_or_copy, verify};
 use crate::sync::{lock, write};
@@ -65,6 +66,27 @@ impl StateStore {
     /// generation `set_aside` in `state/current.json`, and its snapshots are deleted.
     pub fn replace(&self, staged: &Path) -> io::Result<SnapshotRef> {
         self.install(staged, OlderSnapshot::Accept, &mut |_| Ok(()))
+    }
+
+    /// See [`crate::StateStorage::event_missing_from`]. This compares terms instead of hashes, because a snapshot may replace a
+    /// damaged state that comes from the same entries.
+    pub(super) fn compare_with_snapshot(&self, staged: &Path) -> io::Result<Option<u64>> {
+        let (own, manifest) = (self.head(), SnapshotManifest::read(staged)?);
+        if own.position == 0 || manifest.last <= own.applied {
+            return Ok(None);
+        }
+        if manifest.position < own.position {
+            return Ok(Some(own.position));
+        }
+        let segments = SegmentFolder::open_read_only(&self.shared.data.archive());
+        let snapshot = StateDb::open_read_only(staged, Arc::new(segments))?;
+        let theirs = events::read(&snapshot, own.position, 1, 0)?.pop();
+        let Some(theirs) = theirs.filter(|event| event.position == own.position) else {
+            return Ok(None);
+        };
+        let is_replaced =
+            decode(&theirs)?.raft_term != decode(&self.event(own.position)?)?.raft_term;
+        Ok(is_replaced.then_some(own.position))
     }
 
     /// `on_step` is called after each step; a test can return an error to simulate a crash.

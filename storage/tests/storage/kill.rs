@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::suite::{apply, command, create, entry_of, wait};
-use snakepit_storage::{LogStorage, LogStore, StateStorage, StateStore};
+use snakepit_storage::{Identity, LogStorage, LogStore, StateStorage, StateStore, loss};
 
 const CHILD: &str = "SNAKEPIT_STORAGE_KILL_CHILD";
 const ENTRIES: u64 = 300;
@@ -33,6 +33,7 @@ fn child() {
 #[test]
 fn acknowledged_writes_survive_a_kill() {
     let dir = tempfile::tempdir().unwrap();
+    Identity::open_or_create(dir.path(), 1, Some("test")).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "kill::child", "--nocapture", "--test-threads=1"])
         .env(CHILD, dir.path())
@@ -54,6 +55,7 @@ fn acknowledged_writes_survive_a_kill() {
     child.wait().unwrap();
     assert!(acknowledged >= ENTRIES, "the child ended by itself");
 
+    loss::check(dir.path()).unwrap();
     let log = LogStore::open(dir.path()).unwrap();
     let last = log.bounds().unwrap().1.unwrap().index;
     assert!(last >= acknowledged, "{last} < {acknowledged}");

@@ -11,6 +11,7 @@ mod job_index;
 mod jobs;
 mod kill;
 mod lists;
+mod losses;
 mod mistakes;
 mod pins;
 mod reading;

@@ -3,8 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::losses::{shorten, wal};
 use crate::suite::jobs::{at_latest_version, cancel, job, submit};
-use crate::suite::{apply, command, create, history, members, put_pool, wait};
+use crate::suite::{apply, command, create, history, id, members, put_pool, wait};
 use snakepit_machine::{
     Body, EraseSubject, JOBS_SINCE, JobRows as _, Payload, PutSubject, PutUser, RemoveUser,
     RowsExt as _, VERSIONS,
@@ -18,7 +19,7 @@ use snakepit_storage::restore::{
 use snakepit_storage::state_store::RowBytes;
 use snakepit_storage::{
     ApplyEntry, EntryPayload, Identity, LogEntry, LogStorage as _, LogStore, StateStorage as _,
-    StateStore, VoteRecord, codec,
+    StateStore, VoteRecord, codec, loss,
 };
 use tempfile::TempDir;
 
@@ -144,6 +145,77 @@ fn writes_may_be_missing_without_a_majority() {
 }
 
 #[test]
+fn a_shortened_log_is_used_but_does_not_count() {
+    let damages: [fn(&Path); 3] = [
+        |raft| shorten(&wal(raft), |bytes| bytes / 2),
+        |raft| std::fs::remove_file(wal(raft)).unwrap(),
+        |raft| std::fs::remove_dir_all(raft).unwrap(),
+    ];
+    for damage in damages {
+        let old = killed_nodes(history(), [3, 2, 2]);
+        damage(&old[0].path().join("raft"));
+        for (count, sessions, may_lack_writes) in [(1, 2, true), (2, 3, true), (3, 3, false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let restored = restore_all(&open(&old[..count]), dir.path(), Default::default());
+            assert_eq!(restored.shortened_logs, [old[0].path()]);
+            let found = (restored.sessions, restored.may_lack_writes);
+            assert_eq!(found, (sessions, may_lack_writes));
+        }
+    }
+}
+
+/// Replace a node's entries after the third one by blank ones of a later term.
+fn continue_differently(dir: &Path, last: u64, is_committed: bool) {
+    let log = LogStore::open(dir).unwrap();
+    wait(|flushed| log.truncate_after(Some(id(1, 2)), flushed));
+    let entries = (3..=last).map(|index| LogEntry {
+        id: id(2, index),
+        payload: encode(&EntryPayload::Blank).into(),
+    });
+    wait(|flushed| log.append(entries.collect(), flushed));
+    log.save_committed(is_committed.then_some(id(2, last)))
+        .unwrap();
+}
+
+#[test]
+fn conflicting_commits_are_not_restored_together() {
+    for last in [3, 5, 9] {
+        let old = killed_nodes(history(), [6, 3, 3]);
+        for dir in &old[1..] {
+            continue_differently(dir.path(), last, true);
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let node = first_node(dir.path());
+        let result = restore(&open(&old), &node, Default::default(), &mut |_, _| Ok(()));
+        let error = result.unwrap_err().to_string();
+        let kept = old[0].path().display();
+        assert!(
+            error.contains(&format!("restore from only {kept};")),
+            "{error}"
+        );
+        assert!(error.ends_with(&format!("leave out {kept}")), "{error}");
+        for (dirs, sessions) in [(&old[..1], 3), (&old[1..], 2)] {
+            let dir = tempfile::tempdir().unwrap();
+            let restored = restore_all(&open(dirs), dir.path(), Default::default());
+            assert_eq!(restored.sessions, sessions);
+        }
+    }
+}
+
+/// A deposed leader's log can end in a later term than an entry that its successor has committed.
+#[test]
+fn uncommitted_entries_of_a_later_term_do_not_replace_commits() {
+    let old = killed_nodes(history(), [3, 3, 3]);
+    let log = LogStore::open(old[0].path()).unwrap();
+    log.save_committed(Some(id(1, 5))).unwrap();
+    drop(log);
+    continue_differently(old[1].path(), 9, false);
+    let dir = tempfile::tempdir().unwrap();
+    let restored = restore_all(&open(&old), dir.path(), RestoreOptions::default());
+    assert_eq!((restored.sessions, restored.may_lack_writes), (3, false));
+}
+
+#[test]
 fn no_node_starts_with_the_remains_of_an_interrupted_restore() {
     let old = killed_nodes(history(), [5, 5, 5]);
     let source = open(&old);
@@ -167,6 +239,8 @@ fn no_node_starts_with_the_remains_of_an_interrupted_restore() {
         stops += 1;
     }
     assert_eq!(stops, 6);
+    std::fs::remove_file(wal(&dir.path().join("raft"))).unwrap();
+    loss::check(dir.path()).unwrap();
     Identity::open_or_create(dir.path(), 7, Some("new")).unwrap();
     let state = StateStore::open(dir.path()).unwrap();
     assert_eq!(state.head().sessions, 3);

@@ -24,7 +24,7 @@ use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step, StoppedNodes,
 };
 
-use self::owner::FileOwner;
+pub use self::owner::FileOwner;
 pub use self::rehearsal::rehearse;
 
 /// Maximum number of names in a note. The JSON output has all.
@@ -253,6 +253,13 @@ fn report(restored: &Restored, is_backup: bool, notes: Notes) {
             counted(restored.schedules, "schedule")
         );
     }
+    for dir in &restored.shortened_logs {
+        tell!(
+            notes,
+            "warning: the Raft log in {} has lost synced writes, so that directory doesn't count towards a majority",
+            dir.display()
+        );
+    }
     if restored.may_lack_writes && is_backup {
         tell!(
             notes,
@@ -263,7 +270,7 @@ fn report(restored: &Restored, is_backup: bool, notes: Notes) {
     } else if restored.may_lack_writes {
         tell!(
             notes,
-            "warning: the latest writes may be missing, because the sources do not include a majority of the data directories with their logs\nhint: if you have other data directories, pass them too"
+            "warning: the latest writes may be missing, because the sources do not include a majority of the data directories with complete logs\nhint: if you have other data directories, pass them too; if a backup is more recent, restore that instead"
         );
     }
     for reason in &restored.unread {

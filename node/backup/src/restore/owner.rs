@@ -8,7 +8,7 @@ use snakepit_report::{Notes, tell};
 
 /// A user and a group.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FileOwner(u32, u32);
+pub struct FileOwner(u32, u32);
 
 impl FileOwner {
     /// The owner of a data directory, or of the directory in which it will be created. `None` unless root runs this

@@ -166,6 +166,7 @@ fn gaps_are_refused(log: &impl LogStorage) {
     };
     refused(vec![entry(1, 3)]);
     refused(vec![entry(1, 1)]);
+    refused(vec![entry(0, 2)]);
     refused(vec![entry(1, 2), entry(1, 4)]);
     assert_eq!(log.bounds().unwrap(), (None, Some(id(1, 1))));
 }

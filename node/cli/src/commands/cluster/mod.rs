@@ -77,7 +77,7 @@ pub(crate) enum Verb {
     Remove(members::Remove),
     /// Replace a running or lost node with a new one
     Replace(members::Replace),
-    /// Re-enable a data directory that was wrongly rejected as a stale copy or as superseded by a restore
+    /// Re-enable a data directory that was wrongly rejected as a stale copy or as superseded by a restore, or accept that its Raft log has lost writes
     Reinstate(members::Reinstate),
 }
 

@@ -1,50 +1,28 @@
 //! Recognizes a write that a power cut has interrupted. RocksDB accepts a last record that is too short. But the file
 //! may already have its full length, while some of its sectors did not reach the disk and contain zeros. RocksDB takes
 //! this for damage. The write was never acknowledged, because its sync did not finish.
-//!
-//! The format of RocksDB's log files is in `db/log_format.h` of its sources.
 
 use std::fs;
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use snakepit_proto::files::file_error;
 
-/// Records do not cross the borders of blocks. Longer ones are split.
-const BLOCK_BYTES: usize = 32 << 10;
-/// Checksum (4 bytes), length (2), type (1).
-const HEADER_BYTES: usize = 7;
-/// Types of records, and of the parts of a long record.
-const FULL: u8 = 1;
-const FIRST: u8 = 2;
-const MIDDLE: u8 = 3;
+use super::files;
+use super::records::{BLOCK_BYTES, FIRST, FULL, HEADER_BYTES, MIDDLE, record_at};
+
 /// Smallest unit that a disk writes as a whole.
 const SECTOR_BYTES: usize = 512;
 
 /// Whether the newest log file of a RocksDB instance ends with a write that a power cut has interrupted.
-pub(super) fn ends_with_torn_write(folder: &Path) -> io::Result<bool> {
-    match newest_log_file(folder)? {
+pub(crate) fn ends_with_torn_write(folder: &Path) -> io::Result<bool> {
+    match files(folder)?.pop() {
         Some(path) => Ok(is_torn(
             &fs::read(&path).map_err(file_error("read", &path))?,
         )),
         None => Ok(false),
     }
-}
-
-fn newest_log_file(folder: &Path) -> io::Result<Option<PathBuf>> {
-    let mut newest = None;
-    for entry in fs::read_dir(folder).map_err(file_error("list", folder))? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "log")
-            && let Some(number) = path
-                .file_stem()
-                .and_then(|stem| stem.to_str()?.parse().ok())
-        {
-            newest = newest.max(Some((number, path)));
-        }
-    }
-    Ok(newest.map(|(_, path): (u64, _)| path))
 }
 
 /// Whether the first damaged record is the last one, and has a sector of zeros.
@@ -84,22 +62,6 @@ fn damaged_record(log: &[u8]) -> Option<Range<usize>> {
 fn begins_record(log: &[u8], offset: usize) -> bool {
     let kind = log.get(offset + HEADER_BYTES - 1);
     matches!(kind, Some(&FULL | &FIRST)) && record_at(log, offset).is_some()
-}
-
-/// Type and size of the record, or part of a record, at an offset; `None` if it is damaged.
-fn record_at(log: &[u8], offset: usize) -> Option<(u8, usize)> {
-    let block_end = (offset / BLOCK_BYTES + 1) * BLOCK_BYTES;
-    let block = &log[offset..block_end.min(log.len())];
-    let [a, b, c, d, low, high, kind, ..] = *block else {
-        return None;
-    };
-    let bytes = HEADER_BYTES + usize::from(u16::from_le_bytes([low, high]));
-    let checked = block.get(HEADER_BYTES - 1..bytes)?;
-    // RocksDB masks checksums, because records may contain checksums themselves.
-    let masked = crc32c::crc32c(checked)
-        .rotate_right(15)
-        .wrapping_add(0xa282_ead8);
-    (masked == u32::from_le_bytes([a, b, c, d])).then_some((kind, bytes))
 }
 
 /// Whether a sector contains only zeros from `start` on.

@@ -25,6 +25,8 @@ pub enum Bug {
     ForgetVote,
     /// The last write before a power cut is lost, although it was synced.
     LoseSynced,
+    /// A node starts although its log has lost synced writes.
+    IgnoreShortenedLog,
     /// The time in which all nodes were down ends sessions.
     CountOutages,
     /// The time without a majority ends sessions.

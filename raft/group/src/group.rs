@@ -18,6 +18,7 @@ use tonic::service::{Routes, RoutesBuilder};
 
 use crate::barrier::{Consistency, ReadParts, Reads};
 use crate::clock::{Clocks, ClusterClock};
+use crate::divergence::Divergence;
 use crate::error::TransferError;
 use crate::failover::{Contacts, Failover};
 use crate::job_leader::{JobLeader, REQUESTS_MAX};
@@ -47,7 +48,7 @@ use crate::store::job_index::JobIndex;
 use crate::store::job_watch::JobWatch;
 use crate::store::log::RaftLog;
 use crate::store::log_size::LogSize;
-use crate::store::recovery::{cut_wrong_log, unapplied_since_ms};
+use crate::store::recovery::{check_state_reaches_log, cut_wrong_log, unapplied_since_ms};
 use crate::store::state::State;
 use crate::store::{Raft, purge};
 use crate::{PEER_MESSAGE_BYTES_MAX, ProposeError, Proposed, ReadError, StartError};
@@ -93,6 +94,7 @@ pub(crate) struct Inner {
     pub(crate) is_sidelined: AtomicBool,
     stalled_followers: stalled::StalledFollowers,
     pub(crate) progress: std::sync::Mutex<Progress>,
+    divergence: Arc<Divergence>,
     failover: Failover,
     guard: Guard,
     /// The nodes that the cluster shall have, if a member runs a release that does not know their row.
@@ -166,13 +168,15 @@ impl Group {
             trust: trust.clone(),
             leases: leases.clone(),
         };
+        check_state_reaches_log(&log, &store)?;
         cut_wrong_log(&log, &store).await?;
         let log_size = LogSize::new(options.log_bytes_max / LOG_SIZE_PARTS);
         log_size.estimate(&*log)?;
-        let log = RaftLog::new(log, options.append_bytes_max).with_size(log_size.clone());
-        let voted_term = log.voted_term();
-        let (log_writes, state_writes) = (log.writes.clone(), state.writes());
-        let raft = Raft::new(node_id, config, network, log, state.clone())
+        let raft_log =
+            RaftLog::new(log.clone(), options.append_bytes_max).with_size(log_size.clone());
+        let voted_term = raft_log.voted_term();
+        let (log_writes, state_writes) = (raft_log.writes.clone(), state.writes());
+        let raft = Raft::new(node_id, config, network, raft_log, state.clone())
             .await
             .map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         // The proposer's source. The full metrics come later, so it could stamp a write before the clock is corrected.
@@ -186,6 +190,13 @@ impl Group {
         let stop = CancellationToken::new();
         let votes = raft.watch_vote_progress();
         let leadership = Leadership::new(node_id, raft.server_metrics(), votes, addresses);
+        let divergence = Divergence::new(
+            log,
+            store.applied()?.last,
+            leadership.clone(),
+            channels.clone(),
+            stop.clone(),
+        );
         let forwarder = Forwarder::new(channels.clone());
         let (sender, queue) = mpsc::channel(options.propose_queue_max);
         let intake = Intake::new(sender, options.propose_queue_bytes_max);
@@ -275,6 +286,7 @@ impl Group {
                 is_sidelined: AtomicBool::new(false),
                 stalled_followers,
                 progress: Default::default(),
+                divergence,
                 failover,
                 guard,
                 unlogged_goal: Default::default(),
@@ -385,6 +397,7 @@ impl Group {
             applied: self.applied_index(),
             receiving: Arc::new(Mutex::default()),
             channels: self.inner.channels.clone(),
+            divergence: self.inner.divergence.clone(),
             failover: self.inner.failover.clone(),
             link_probe: self.link_probe(),
             stopped: self.inner.stopped.clone(),
@@ -615,6 +628,21 @@ impl Group {
                 self.inner.raft.runtime_config().heartbeat(false);
             }
         }
+    }
+
+    /// How a leader contradicts this node's commits, if one does. The node must then serve nothing, and keep its state.
+    pub fn conflict(&self) -> Option<String> {
+        self.inner.divergence.conflict()
+    }
+
+    /// Wait until a quorum of other voters confirms the leader of a [`Self::conflict`]. The node must then stop for good.
+    pub async fn diverged(&self) -> String {
+        self.inner.divergence.until_final().await
+    }
+
+    /// The members that have stopped after [`Self::diverged`], as far as they have told this process.
+    pub fn diverged_members(&self) -> Vec<u64> {
+        self.inner.divergence.reported_members()
     }
 
     /// Wait until raft stops because of an error, and return the reason. The node cannot continue then. This checks the

@@ -11,6 +11,7 @@
 //! | `group`, `options`, `status`, `error` | The interface, its settings and its errors |
 //! | `server`, `network` | Messages from other nodes, and those that openraft sends to them |
 //! | `failover` | Replaces a leader as soon as its process has died |
+//! | `divergence` | Keeps this node's commits from a leader that has lost them |
 //! | `disk`, `progress`, `link_probe` | Detect stalled disks, stalled commits, and links that drop large messages |
 //! | `job_leader` | Carries the scheduler's requests to the leader |
 //! | `barrier`, `read` | What a node checks before it answers a read from its own rows |
@@ -25,6 +26,7 @@ mod bugs;
 mod clock;
 mod copies;
 mod disk;
+mod divergence;
 mod error;
 mod failover;
 mod group;

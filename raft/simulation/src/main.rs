@@ -64,7 +64,7 @@ struct Options {
 /// One line for each known bug: its name, and the seed that last found it.
 const BUG_SEEDS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bug_seeds.txt");
 
-const BUGS: [Bug; 22] = [
+const BUGS: [Bug; 23] = [
     Bug::ReadWithoutBarrier,
     Bug::ForgetRequests,
     Bug::ForgetEnds,
@@ -74,6 +74,7 @@ const BUGS: [Bug; 22] = [
     Bug::AcknowledgeEarly,
     Bug::ForgetVote,
     Bug::LoseSynced,
+    Bug::IgnoreShortenedLog,
     Bug::CountOutages,
     Bug::CountLostMajorities,
     Bug::RefuseLargeMessages,

@@ -1,6 +1,7 @@
 //! Changes the machines of the cluster while clients use it: it grows and shrinks, and machines move and are replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use simulated_raft::simulation::sleep;
@@ -184,8 +185,10 @@ pub async fn lose_disk(world: &World) -> Result<(), String> {
             !world.machines().values().any(is_needed)
         })
         .await?;
-    if world.random(2) == 0 {
-        restart_empty(world, lost).await?;
+    match world.random(4) {
+        0 => restart_without_writes(world, lost, Loss::Disk).await?,
+        1 => restart_without_writes(world, lost, Loss::Wal).await?,
+        _ => {}
     }
     world.remove(lost);
     remove_too_many(world).await;
@@ -226,9 +229,14 @@ pub async fn lose_disk(world: &World) -> Result<(), String> {
     ))
 }
 
-/// Restart a machine with an empty disk. It has no vote until it is replaced. With its vote, some machines that lack the
-/// latest writes could elect a leader.
-async fn restart_empty(world: &World, lost: u64) -> Result<(), String> {
+enum Loss {
+    Disk,
+    Wal,
+}
+
+/// Restart a machine with an empty disk, or a shortened log. It has no vote until it is replaced. With its vote, some machines
+/// that lack the latest writes could elect a leader.
+async fn restart_without_writes(world: &World, lost: u64, loss: Loss) -> Result<(), String> {
     let mut others = world.running_ids();
     others.retain(|id| *id != lost);
     let (behind, rest) = others.split_at(others.len() / 2);
@@ -236,10 +244,21 @@ async fn restart_empty(world: &World, lost: u64) -> Result<(), String> {
     let with_lost = |ids: &[u64]| [ids, &[lost]].concat();
     world.network.separate(&behind, &with_lost(&rest));
     sleep(SILENCE).await;
-    world.remove(lost);
+    world.cut_power(lost);
     world.network.separate(&with_lost(&behind), &rest);
-    world.add(lost);
-    world.start(lost).await?;
+    match loss {
+        Loss::Disk => {
+            world.add(lost);
+            world.start(lost).await?;
+        }
+        Loss::Wal => {
+            if let Some(machine) = world.machines().get_mut(&lost) {
+                machine.log = Arc::new(machine.log.without_wal());
+            }
+            // It refuses to start, unless the WAL was empty.
+            let _ = world.start(lost).await;
+        }
+    }
     sleep(SILENCE).await;
     world.network.cut([]);
     Ok(())

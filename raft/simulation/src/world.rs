@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use simulated_raft::simulation::{Bug, Process, is_planted, set_network, sleep, spawn, timeout};
@@ -266,6 +267,11 @@ impl World {
         let (address, has_left, local, log, state, clocks) = {
             let mut machines = self.machines();
             let machine = machines.get_mut(&id).ok_or("there is no such machine")?;
+            if let Some(loss) = machine.log.loss()
+                && !is_planted(Bug::IgnoreShortenedLog)
+            {
+                return Err(format!("node {id} refuses its log: {loss}"));
+            }
             machine.identity.starts += 1;
             let run = machine.identity.starts;
             let local = LocalNode::with_run(machine.identity.clone(), run);
@@ -571,6 +577,9 @@ impl World {
                         let ahead_ms = group.now_ms() as i64 - machine.clocks.true_ms() as i64;
                         self.checks
                             .check_node(*id, &group.status(), &machine.state, ahead_ms);
+                        if let Some(conflict) = group.diverged().now_or_never() {
+                            self.checks.violate(conflict);
+                        }
                     }
                 }
             }

@@ -63,6 +63,7 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
         Err(error) => checks.fail("leader", error.message, error.hint.unwrap_or_default()),
     }
     members(&mut checks, &nodes);
+    super::losses::check(&mut checks, &live);
     if let Some(problem) = problems::stuck_writes(&nodes, &latest) {
         checks.fail("writes", problem, problems::UNREADY_HINT);
     }

@@ -4,6 +4,7 @@ mod cluster;
 mod disk;
 mod failures;
 mod jobs;
+mod losses;
 mod machine;
 mod ports;
 mod questions;
@@ -54,6 +55,7 @@ impl Doctor {
         let mut checks = python::checks(&python, &adapter, self.adapter_timeout).await;
         checks.extend(machine::checks());
         checks.extend(disk::checks(layout));
+        checks.extend(losses::of_stopped_nodes(layout, record.as_ref()));
         checks.extend(ports::checks(connect, record.as_ref()).await?);
         checks.extend(cluster::checks(client, known, self.are_named).await);
         Ok(checks)

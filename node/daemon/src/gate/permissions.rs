@@ -43,7 +43,8 @@ const METHODS: [(&str, Permission, &[&str]); 30] = [
     ("snakepit.peer.v1.Forward", PeerOnly, &["FindJobs", "KeepAlive", "Propose", "ReadIndex"]),
     ("snakepit.peer.v1.Keys", PeerOnly, &["DropKey", "GetKey", "GetKeys", "PutKey"]),
     ("snakepit.peer.v1.Raft", PeerOnly, &[
-        "Acknowledged", "Append", "CheckLeader", "OfferSnapshot", "PreVote", "SendSnapshot", "TransferLeader", "Vote",
+        "Acknowledged", "Append", "CheckLeader", "OfferSnapshot", "PreVote", "ReportDivergence", "SendSnapshot",
+        "TransferLeader", "Vote",
     ]),
     ("snakepit.peer.v1.Releases", PeerOnly, &["Plan", "Progress"]),
     ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "GetStep", "PlanRetry", "PutStep", "RetryJob", "StopJob"]),

@@ -11,8 +11,8 @@ use snakepit_storage::state_store::free_bytes;
 
 use crate::replica::Replica;
 
-/// How often to check the free space.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to check the free space, and the Raft log's WAL.
+pub(crate) const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The node warns when free space falls below this multiple of the reserve.
 const WARN_FACTOR: u64 = 4;
 /// The node stops when free space falls below the reserve divided by this.
@@ -155,7 +155,7 @@ impl Replica {
                 }
                 previous = space;
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            tokio::time::sleep(DISK_CHECK_INTERVAL).await;
         }
     }
 }

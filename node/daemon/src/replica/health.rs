@@ -113,6 +113,9 @@ impl Replica {
     }
 
     pub(crate) fn leader_problem(&self, status: &GroupStatus) -> Option<String> {
+        if let Some(conflict) = self.conflict() {
+            return Some(conflict);
+        }
         if !self.leader_confirmed() && !self.is_catching_up() {
             return Some(describe_missing_leader(status));
         }

@@ -20,6 +20,12 @@ pub(crate) fn retire(settings: &Settings, reason: &str) -> anyhow::Error {
     retired_error(settings, Identity::retire(&settings.node.data_dir, reason))
 }
 
+/// Retires the data directory, because it has commits that the cluster has lost.
+pub(crate) fn retire_diverged(settings: &Settings, conflict: &str) -> anyhow::Error {
+    let retired = Identity::retire_diverged(&settings.node.data_dir, conflict);
+    retired_error(settings, retired)
+}
+
 /// The error that every later start from a retired directory also gives. It tells the operator what to do.
 fn retired_error(settings: &Settings, retired: Result<(), IdentityError>) -> anyhow::Error {
     let dir = &settings.node.data_dir;

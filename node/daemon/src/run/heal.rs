@@ -111,7 +111,8 @@ async fn replace_state(
     let client = CopyClient::new(local, from, address);
     let (purged, _) = stores.log.bounds()?;
     let at_least_index = purged.map_or(0, |id| id.index);
-    let committed = stores.log.committed()?;
+    // The log's commit mark may lag.
+    let committed = stores.log.committed()?.max(stores.state.applied()?.last);
     let staging_dir = client
         .pull_snapshot(&stores.state, at_least_index, committed)
         .await?;

@@ -2,7 +2,7 @@
 //! shuts down in the reverse order.
 //!
 //! `servers` has the gRPC servers, `bootstrap` and `departure` cover entering and leaving a cluster, `heal` replaces
-//! corrupt state, and `drain` lets running work finish.
+//! corrupt state, `log_files` keeps the Raft log on disk, and `drain` lets running work finish.
 
 mod bootstrap;
 mod departure;
@@ -11,6 +11,7 @@ mod drain;
 mod heal;
 mod idle;
 mod job_index;
+mod log_files;
 
 mod servers;
 
@@ -33,12 +34,14 @@ use snakepit_raft::{
 };
 use snakepit_report::terminal::{Keep, Stream};
 use snakepit_storage::identity::{DataLock, link_archive};
-use snakepit_storage::{Identity, LogStore, StateStore};
+use snakepit_storage::{Identity, LogStore, StateStore, loss};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use self::departure::{adopt_assigned_id, retire, wait_for_dismissal, wait_for_removal};
+use self::departure::{
+    adopt_assigned_id, retire, retire_diverged, wait_for_dismissal, wait_for_removal,
+};
 use self::heal::HealOutcome;
 use self::servers::{WorkerSockets, serve_clients, serve_peers, serve_workers};
 use crate::gate::{MetricsGate, Users};
@@ -248,6 +251,8 @@ pub async fn run(
             result = wait_for_dismissal(&node, ignored_rank, dismissal) => result,
             id = guard.given_id() => adopt_assigned_id(&node, id, configured_id),
             reason = node.replica.until_disk_is_full() => Err(reason),
+            error = log_files::watch_wal(stores.log.clone()) => Err(error),
+            conflict = node.replica.group.diverged() => Err(retire_diverged(&node.replica.settings, &conflict)),
             reason = guard.outdated() => Err(retire(&node.replica.settings, &reason)),
             result = wait_for_removal(&node) => result,
             () = node.replica.integrity.heal_requested() => Ok(StopReason::NeedsHealing),
@@ -278,6 +283,7 @@ pub async fn run(
     snakepit_pool::events::close();
     node.uploads.finish(uploads).await;
     wait_for_stop("Raft group", node.replica.group.stop()).await;
+    log_files::flush(stores.log.clone()).await;
     late_stop.cancel();
     wait_for_stop("servers", servers.join_all()).await;
     if let Some(traces) = traces {
@@ -324,6 +330,7 @@ async fn wait_for_stop<T>(part: &str, work: impl Future<Output = T>) {
 fn open_data_dir(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
     let dir = &settings.node.data_dir;
     let lock = DataLock::acquire(dir)?;
+    loss::check(dir)?;
     let reserve_bytes = settings.limits.disk_reserve_bytes;
     // On a full disk, delete unfinished archive segments to make space. Skip this if the archive is on another disk: it
     // would free nothing here, and other nodes may be writing to that archive.

@@ -144,6 +144,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         relayed: false,
         unready_reason: replica.unready_reason(&status).unwrap_or_default(),
         unreachable_nodes: node.peers.unreachable(),
+        diverged_nodes: replica.group.diverged_members(),
         jobs_paused: pauses.all,
         jobs_paused_nodes: pauses.nodes.into_iter().collect(),
         stop_grace_ms: node.pools.stop_grace().as_millis() as u64,

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 use crate::peers::local_node::SharedTrust;
 use crate::runtime;
 use crate::server::ResponseStream;
+use crate::store::convert::{self, wire};
 use crate::store::snapshot_parts::{self, PART_BYTES, PARTS_AHEAD, disk_error};
 
 /// Serves [`peer::copies_server::Copies`].
@@ -119,14 +120,14 @@ impl copies_server::Copies for CopiesService {
     }
 }
 
-/// Whether the log contains an entry. Purged entries cannot be compared, so they count as contained.
+/// Whether the log contains an entry. A purged one counts as contained, unless its term rules that out.
 fn has_entry(log: &LogStore, expected: Option<peer::LogId>) -> io::Result<bool> {
     let Some(expected) = expected else {
         return Ok(true);
     };
     let (purged, last) = log.bounds()?;
-    if purged.is_some_and(|purged| expected.index <= purged.index) {
-        return Ok(true);
+    if let Some(purged) = purged.filter(|purged| expected.index <= purged.index) {
+        return Ok(!purged.conflicts_with(convert::entry_id(&wire::from_id(expected))));
     }
     if last.is_none_or(|last| expected.index > last.index) {
         return Ok(false);

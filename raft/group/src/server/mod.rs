@@ -4,7 +4,7 @@
 pub(crate) mod forward;
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::{Stream, StreamExt};
 use openraft::raft::{TransferLeaderRequest, VoteResponse};
@@ -15,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::divergence::Divergence;
 use crate::failover::Failover;
 use crate::link_probe::LinkProbe;
 use crate::peers::channels::Channels;
@@ -37,6 +38,7 @@ pub(crate) struct RaftService {
     /// at a time.
     pub(crate) receiving: Arc<Mutex<()>>,
     pub(crate) channels: Arc<Channels>,
+    pub(crate) divergence: Arc<Divergence>,
     pub(crate) failover: Failover,
     pub(crate) link_probe: LinkProbe,
     /// Cancelled when raft has stopped and all requests are answered. An idle leader does not close its stream, so this
@@ -70,15 +72,19 @@ impl raft_server::Raft for RaftService {
         // An invalid message ends the stream. The leader then opens a new one.
         let (applied, reports) = (self.applied.clone(), self.channels.reports.clone());
         let mut stream = self.failover.stream();
+        let (divergence, refusal) = (self.divergence.clone(), Arc::new(OnceLock::new()));
+        let last_response = refusal.clone();
         let requests = tokio_stream::StreamExt::map_while(request.into_inner(), move |message| {
             let message = message.ok()?;
+            let sender = wire::to_vote_record(message.vote.unwrap_or_default());
+            let admitted = divergence.admit(sender, wire::named_entries(&message));
+            admitted.map_err(|status| refusal.set(status)).ok()?;
             stream.receive(&message);
-            let term = message.vote.as_ref().map_or(0, |vote| vote.term);
             let time_ms = message.time_ms;
             let request = wire::from_append(message)
                 .inspect_err(|error| tracing::error!(%error, "invalid append request"))
                 .ok()?;
-            reports.clock.adopt(term, time_ms);
+            reports.clock.adopt(sender.term, time_ms);
             reports.record_call();
             // A heartbeat can carry a commit index beyond the entries that it confirms.
             let last = request.entries.last().map(|entry| entry.log_id);
@@ -101,6 +107,9 @@ impl raft_server::Raft for RaftService {
                 }
                 Err(fatal) => Err(stopped(fatal)),
             });
+        // Without an error, the leader would open its next stream without a backoff.
+        let refusal = std::iter::once(last_response).filter_map(|it| it.get().cloned().map(Err));
+        let results = results.chain(futures_util::stream::iter(refusal));
         let results = results.take_until(self.stopped.clone().cancelled_owned());
         Ok(Response::new(Box::pin(results)))
     }
@@ -180,6 +189,14 @@ impl raft_server::Raft for RaftService {
         Ok(Response::new(peer::AcknowledgedResponse { index, report }))
     }
 
+    async fn report_divergence(
+        &self,
+        request: Request<peer::DivergenceReport>,
+    ) -> Result<Response<peer::DivergenceResponse>, Status> {
+        self.divergence.record_report(request.into_inner().node_id);
+        Ok(Response::new(peer::DivergenceResponse {}))
+    }
+
     async fn offer_snapshot(
         &self,
         request: Request<peer::SnapshotOffer>,
@@ -201,6 +218,15 @@ impl raft_server::Raft for RaftService {
         let received = snapshot_parts::receive(&*self.store, &mut request.into_inner()).await?;
         let vote = wire::from_vote(received.vote).map_err(invalid)?;
         let manifest = received.manifest;
+        let sender = convert::vote_record(&vote);
+        self.divergence.admit(sender, manifest.last.into_iter())?;
+        // The id of a later entry says nothing about this node's commits, but the snapshot's events do.
+        let (store, folder) = (self.store.clone(), received.folder.clone());
+        let missing = runtime::blocking(move || Ok(store.event_missing_from(&folder)));
+        if let Some(position) = missing.await.map_err(disk_error)? {
+            let evidence = format!("has an event {position} that the leader's snapshot lacks");
+            return Err(self.divergence.refuse(sender, &evidence));
+        }
         let snapshot = Snapshot {
             meta: convert::snapshot_meta(&manifest.state()).map_err(invalid)?,
             snapshot: manifest.reference(&received.folder),

@@ -148,11 +148,23 @@ pub(crate) mod wire {
 
     pub(crate) fn from_vote(vote: Option<peer::RaftVote>) -> Result<Vote, BadMessage> {
         let vote = vote.ok_or(BadMessage::Missing("vote"))?;
-        Ok(super::vote(VoteRecord {
+        Ok(super::vote(to_vote_record(vote)))
+    }
+
+    pub(crate) fn to_vote_record(vote: peer::RaftVote) -> VoteRecord {
+        VoteRecord {
             term: vote.term,
             node_id: vote.node_id,
             committed: vote.committed,
-        }))
+        }
+    }
+
+    /// All entries that a leader's message names.
+    pub(crate) fn named_entries(request: &peer::AppendRequest) -> impl Iterator<Item = EntryId> {
+        let entries = request.entries.iter().filter_map(|entry| entry.id);
+        let ids = request.prev.into_iter().chain(entries);
+        ids.chain(request.leader_commit)
+            .map(|id| entry_id(&from_id(id)))
     }
 
     pub(crate) fn append(

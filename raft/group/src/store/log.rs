@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use openraft::alias::LogIdOf;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use snakepit_storage::{Flushed, LogStorage};
+use snakepit_storage::{EntryId, Flushed, LogStorage};
 use tokio::sync::oneshot;
 
 use crate::disk::Writes;
@@ -154,6 +154,12 @@ impl<L: LogStorage> RaftLogStorage<TypeConfig> for RaftLog<L> {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let record = convert::vote_record(vote);
+        if let Some(saved) = self.store.vote()?.filter(|saved| saved.term > record.term) {
+            let (term, later) = (record.term, saved.term);
+            return Err(io::Error::other(format!(
+                "refusing to vote in term {term} after term {later}"
+            )));
+        }
         // The term must be raised before other nodes learn of the vote. They do only after it is on disk.
         self.voted_term.raise(record.term);
         let _write = self.writes.start();
@@ -196,7 +202,15 @@ impl<L: LogStorage> RaftLogStorage<TypeConfig> for RaftLog<L> {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let last = last.as_ref().map(convert::entry_id);
-        self.size.truncate_after(last.map(|last| last.index));
+        let index = |id: Option<EntryId>| id.map(|id| id.index);
+        if let Some(commit) = self.store.committed()?
+            && index(last) < Some(commit.index)
+        {
+            return Err(io::Error::other(format!(
+                "refusing to truncate {commit}, which is committed"
+            )));
+        }
+        self.size.truncate_after(index(last));
         let _write = self.writes.start();
         wait_until_flushed(|done| self.store.truncate_after(last, done)).await
     }
@@ -222,6 +236,18 @@ mod tests {
             node_id: 2,
             committed: false,
         })
+    }
+
+    #[tokio::test]
+    async fn neither_a_vote_nor_a_commit_can_be_taken_back() {
+        let store = Arc::new(snakepit_storage::MemoryLogStore::new());
+        let mut log = RaftLog::new(store, 1);
+        log.save_vote(&vote(7)).await.unwrap();
+        assert!(log.save_vote(&vote(6)).await.is_err());
+        let id = |index| Some(convert::log_id(EntryId { term: 7, index }));
+        log.save_committed(id(5)).await.unwrap();
+        assert!(log.truncate_after(id(4)).await.is_err());
+        log.truncate_after(id(5)).await.unwrap();
     }
 
     #[tokio::test]

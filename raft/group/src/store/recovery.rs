@@ -4,11 +4,26 @@ use std::io;
 use std::sync::Arc;
 
 use snakepit_storage::codec::payload;
+use snakepit_storage::error::DAMAGE_HINT;
 use snakepit_storage::{EntryPayload, LogStorage as _, StateStorage as _};
 
 use crate::StartError;
 use crate::runtime::{LogBackend, StateBackend};
 use crate::store::log::wait_until_flushed;
+
+/// Check that the state or its snapshot has all entries that were purged from the log.
+pub(crate) fn check_state_reaches_log(log: &LogBackend, store: &StateBackend) -> io::Result<()> {
+    let snapshot = store.current_snapshot()?.and_then(|it| it.state.last);
+    match log.bounds()?.0 {
+        Some(purged) if store.applied()?.last.max(snapshot) < Some(purged) => {
+            let message = format!(
+                "the raft log begins after {purged}, but the state and its snapshots end earlier; {DAMAGE_HINT}"
+            );
+            Err(io::Error::new(io::ErrorKind::InvalidData, message))
+        }
+        _ => Ok(()),
+    }
+}
 
 /// If the state was replaced by that of another node, the log may end with entries that were never committed, and that
 /// the state contradicts. The state covers all earlier entries, so none of them is needed.

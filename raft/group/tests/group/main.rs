@@ -1,6 +1,7 @@
 //! Three nodes over real loopback connections, with stores on disk.
 
 mod cluster;
+mod divergence;
 mod failover;
 mod faults;
 mod job_workers;

@@ -15,7 +15,7 @@ use tonic::transport::Endpoint;
 use crate::cluster::*;
 
 /// Delete the data of a killed node. Its stores are released with a short delay, so this retries.
-async fn delete_data(dir: &Path) {
+pub async fn delete_data(dir: &Path) {
     let remove = || {
         for entry in std::fs::read_dir(dir)? {
             let path = entry?.path();
@@ -29,7 +29,7 @@ async fn delete_data(dir: &Path) {
     eventually("the disk is empty", || remove().is_ok()).await;
 }
 
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let path = entry.unwrap().path();

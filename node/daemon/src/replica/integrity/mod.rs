@@ -73,17 +73,34 @@ impl Integrity {
 }
 
 impl Replica {
-    /// Fails if this node's data is corrupt.
+    /// Fails if this node's data is corrupt, or conflicts with the leader's.
     pub(crate) fn check_in_service(&self) -> Result<(), Failure> {
-        match &*self.integrity.status.borrow() {
-            IntegrityStatus::Corrupt(reason) => Err(Failure::Unavailable(format!(
-                "node {} is out of service: {reason}; hint: use another node",
-                self.id()
-            ))),
+        let problem = match &*self.integrity.status.borrow() {
+            IntegrityStatus::Corrupt(reason) => Some(reason.clone()),
             IntegrityStatus::Healthy
             | IntegrityStatus::Suspect(_)
-            | IntegrityStatus::ReadOnly(_) => Ok(()),
-        }
+            | IntegrityStatus::ReadOnly(_) => self.conflict(),
+        };
+        problem.map_or(Ok(()), |reason| {
+            Err(Failure::Unavailable(format!(
+                "node {} is out of service: {reason}; hint: use another node",
+                self.id()
+            )))
+        })
+    }
+
+    /// How the leader contradicts this node's commits, if it does.
+    pub(crate) fn conflict(&self) -> Option<String> {
+        let conflict = self.group.conflict()?;
+        Some(format!(
+            "it may have the only copy of committed writes ({conflict})"
+        ))
+    }
+
+    /// Whether this node has applied an entry of the current term, which shows that the leader has all of its commits.
+    fn follows_leader(&self) -> bool {
+        let applied = self.state.head().applied;
+        applied.is_some_and(|id| id.term >= self.group.status().term) && self.conflict().is_none()
     }
 
     /// Fails if this node is read-only.
@@ -121,6 +138,7 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
     while pause().await.is_some() {
         match replica.integrity.status() {
             IntegrityStatus::Corrupt(_) => continue,
+            _ if replica.conflict().is_some() => continue,
             IntegrityStatus::ReadOnly(_) => {}
             IntegrityStatus::Healthy | IntegrityStatus::Suspect(_) => {
                 let verdict = compare_with_voters(replica).await;
@@ -177,9 +195,17 @@ async fn apply_verdict(replica: &Replica, mut verdict: Verdict) -> Option<String
             replica.group.set_trust(Trust::InDoubt).await;
             None
         }
-        Verdict::LocalDiffers(nodes) => Some(format!(
-            "its log differs from that of nodes {nodes:?}, which are the majority"
-        )),
+        Verdict::LocalDiffers(nodes) => {
+            let reason =
+                format!("its log differs from that of nodes {nodes:?}, which are the majority");
+            if replica.follows_leader() {
+                return Some(reason);
+            }
+            // The majority may have lost commits, and healing would destroy their only copy.
+            replica.integrity.update(IntegrityStatus::Suspect(reason));
+            replica.group.set_trust(Trust::InDoubt).await;
+            None
+        }
     }
 }
 

@@ -7,5 +7,6 @@ mod disks;
 mod failover;
 mod floods;
 mod health;
+mod lost_files;
 mod partitions;
 mod quorum;

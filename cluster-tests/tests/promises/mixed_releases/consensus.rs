@@ -132,3 +132,22 @@ async fn two_releases_replace_a_killed_leader_together() {
         write_and_read(&cluster, Consistency::Linearizable).await;
     }
 }
+
+/// The previous release doesn't advance the mark of the last synced write, and must open the flushed log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_downgrade_and_a_new_upgrade_cause_no_refusal() {
+    let mut cluster = start(1, &[]).await;
+    for (round, is_killed) in [false, true, true, false].into_iter().enumerate() {
+        match is_killed {
+            true => cluster.node(1).kill(),
+            false => assert!(cluster.node(1).stop().success()),
+        }
+        cluster.node(1).program = None;
+        if round % 2 == 0 {
+            downgrade(&mut cluster, 1);
+        }
+        cluster.restart(&[1]).await;
+        write_and_read(&cluster, Consistency::Linearizable).await;
+    }
+    cluster.verify().await;
+}

@@ -107,7 +107,7 @@ pub fn admit(tool: &ToolState, pool: &PoolState, held: Held) -> Result<(), WaitR
     }
 }
 
-/// Whoever holds more must leave more. So when a job ends in a full pool, its slot goes to somebody who holds fewer.
+/// Whoever holds more must leave more, counted across tools. So those who hold a lot can't keep a newcomer out.
 fn slots_to_leave(held: Held, shares: u32) -> u32 {
     let slots = |jobs: u32| jobs * shares / SLOT_SHARES;
     // The last slot is for a tool that has none, because all the running jobs may be waiting for it.
@@ -116,10 +116,12 @@ fn slots_to_leave(held: Held, shares: u32) -> u32 {
             .max(slots(user) / USER_RATIO)
             .max(tool.min(1))
     };
+    let own_slots = (held.principal * shares + held.other_shares) / SLOT_SHARES;
     match held.principal {
+        // The principal's jobs of other tools don't count here, because they may be waiting for this one.
         0 => for_first_job(held.tool, held.user),
         // Afterwards, another principal must still be able to start its first job.
-        jobs => 1 + for_first_job(held.tool + 1, held.user + 1).max(slots(jobs) / PRINCIPAL_RATIO),
+        _ => 1 + for_first_job(held.tool + 1, held.user + 1).max(own_slots / PRINCIPAL_RATIO),
     }
 }
 
@@ -185,6 +187,44 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_customer_with_several_tools_cannot_take_a_slot_that_a_newcomer_could_not() {
+        let tools = ["batch", "mail", "chat"];
+        for seed in 0..100 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let slots = random.random_range(20..400);
+            let mut usage = fill(slots, |_| "web/big".into());
+            for _ in 0..slots {
+                let tool = tools[random.random_range(0..3)];
+                let jobs = usage.held(tool, "web/big").principal;
+                if jobs > 1 && random.random_ratio(1, 4) {
+                    usage.count(tool, "web/big", -1);
+                } else if admits(slots, &usage, tool, "web/big") {
+                    let is_fair = |tool: &&str| admits(slots, &usage, tool, "web/small");
+                    assert!(jobs == 0 || tools.iter().all(is_fair), "seed {seed}");
+                    usage.count(tool, "web/big", 1);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn parents_that_fill_a_pool_can_start_a_child() {
+        let mut usage = fill(100, |_| "ann".into());
+        assert!(admits(100, &usage, "child", "ann"));
+        usage.count("child", "bob", 1);
+        assert!(admits(100, &usage, "child", "ann"));
+    }
+
+    #[test]
+    fn quick_jobs_of_another_tool_count_as_parts_of_a_slot() {
+        let mut usage = Usage::default();
+        usage.count("quick", "ann", 10 * SLOT_SHARES as i32);
+        usage.count("batch", "ann", 9);
+        usage.set_shares("quick", 1);
+        assert_eq!(slots_to_leave(usage.held("batch", "ann"), SLOT_SHARES), 2);
     }
 
     #[test]

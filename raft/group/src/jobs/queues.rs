@@ -110,6 +110,9 @@ impl Queues {
         }
         let id = (request.node_id, request.pool.clone());
         let mut usage = self.usage(index, &id);
+        for tool in &request.tools {
+            usage.set_shares(&tool.name, tool.shares.clamp(1, SLOT_SHARES));
+        }
         let (mut pool, mut room) = (pool_state(store, request, &usage)?, request.room);
         let mut turn = self.pool_turns.get(&id).copied().unwrap_or_default();
         if let Some(limits) = request.limits

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use snakepit_machine::{AttemptRow, JobRow};
+use snakepit_proto::capacity::SLOT_SHARES;
 
 /// A node, and the name of one of its pools.
 pub(crate) type PoolId = (u64, String);
@@ -23,6 +24,8 @@ pub struct Held {
     pub(crate) principal: u32,
     /// How many principals have any.
     pub(crate) principals: u32,
+    /// The shares that the principal holds with other tools.
+    pub(crate) other_shares: u32,
 }
 
 impl Held {
@@ -33,6 +36,7 @@ impl Held {
             user: jobs,
             principal: jobs,
             principals: 1,
+            other_shares: 0,
         }
     }
 }
@@ -44,6 +48,8 @@ pub(crate) struct Usage(BTreeMap<String, ToolUsage>);
 #[derive(Clone, Debug, Default)]
 struct ToolUsage {
     jobs: u32,
+    /// The part of a slot that each job takes, if it is known.
+    shares: Option<u32>,
     users: BTreeMap<String, u32>,
     principals: BTreeMap<String, u32>,
 }
@@ -73,12 +79,24 @@ impl Usage {
         self.0.get(tool).map_or(0, |tool| tool.jobs)
     }
 
+    /// Count a tool's jobs as parts of a slot from now on.
+    pub(crate) fn set_shares(&mut self, tool: &str, shares: u32) {
+        if let Some(usage) = self.0.get_mut(tool) {
+            usage.shares = Some(shares);
+        }
+    }
+
     pub(crate) fn held(&self, tool: &str, principal: &str) -> Held {
+        let others = self.0.iter().filter(|(name, _)| *name != tool);
+        let other_shares = others.filter_map(|(_, other)| {
+            Some(other.principals.get(principal)? * other.shares.unwrap_or(SLOT_SHARES))
+        });
         self.0.get(tool).map_or(Held::default(), |tool| Held {
             tool: tool.jobs,
             user: *tool.users.get(user_of(principal)).unwrap_or(&0),
             principal: *tool.principals.get(principal).unwrap_or(&0),
             principals: tool.principals.len() as u32,
+            other_shares: other_shares.sum(),
         })
     }
 }

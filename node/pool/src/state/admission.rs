@@ -187,6 +187,7 @@ impl State {
         now: Instant,
     ) -> CancelResult {
         if let Some(ticket) = self.remove_unsent(key) {
+            self.record_give_up(&ticket, now.saturating_duration_since(ticket.admitted), now);
             self.refuse(ticket, error(false));
             self.dispatch_waiting(now);
             return CancelResult::Unsent;
@@ -203,13 +204,15 @@ impl State {
         let may_wait = is_timeout && !worker.is_external();
         let mut held = worker.running.remove(&key).expect("it was found");
         held.cancelled = true;
+        let queued = held.queue_time();
         let ticket = &mut held.ticket;
         if !(may_wait && ticket.job().is_some_and(|job| job.terms.is_exclusive)) {
             let reply = std::mem::replace(&mut ticket.reply, ResultSender::Discard);
             self.effects.answers.push((reply, Err(error(true))));
         }
+        self.record_give_up(ticket, queued, now);
         match is_timeout && !ticket.follows_links() {
-            true => self.record_timeout(ticket, now),
+            true => self.record_timeout(ticket, queued, now),
             false => self.release_trial(ticket),
         }
         // The function may not end, so nothing should wait behind it.

@@ -4,7 +4,7 @@
 //! A closed circuit lets all calls through, an open one none, and a half-open one a few test calls. A dead worker and the
 //! pool's own timeout are failures of a tool's shared circuit. A timeout that a caller has chosen counts only for that
 //! caller's circuit, which rejects only their calls with no longer a timeout. An exception is a result, not a failure.
-//! Jobs bypass all circuits, because they have their own backoff and limits.
+//! Neither is a timeout to which the queue has contributed. Jobs bypass all circuits, because they have their own backoff and limits.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -17,6 +17,8 @@ use crate::state::{State, Ticket};
 const CALLERS_MAX: usize = 256;
 /// Maximum number of tools whose failures are tracked.
 const CIRCUITS_MAX: usize = 1_024;
+/// A timeout says nothing about a tool if its call was queued for more than its time divided by this.
+const QUEUED_DIVISOR: u32 = 10;
 
 snakepit_machine::text_enum! {
     /// The state of a circuit.
@@ -106,13 +108,16 @@ impl State {
         }
     }
 
-    /// A call has reached its deadline at a worker.
-    pub(super) fn record_timeout(&mut self, ticket: &Ticket, now: Instant) {
+    /// A call has reached its deadline at a worker, after it was queued for `queued`.
+    pub(super) fn record_timeout(&mut self, ticket: &Ticket, queued: Duration, now: Instant) {
         let tool = ticket.call.tool();
         if ticket.is_job() || !self.tracks_failures(tool) {
             return;
         }
         self.release_trial(ticket);
+        if queued > ticket.deadline.saturating_duration_since(ticket.admitted) / QUEUED_DIVISOR {
+            return;
+        }
         let Some(timeout) = ticket.own_timeout() else {
             return self.record_failure(tool, now);
         };

@@ -1,4 +1,4 @@
-//! Assigns waiting work to workers, oldest first.
+//! Assigns waiting work to workers, oldest first, except under [overload](super::overload).
 //!
 //! Work that cannot run yet is skipped, so a free slot goes to the oldest work that can use it. Quick work may also be
 //! prefetched: it waits inside a busy worker, so that one message carries many calls. Nothing is prefetched while older work
@@ -26,6 +26,9 @@ struct Prefetch {
 
 impl State {
     pub(super) fn enqueue(&mut self, key: CallKey, ticket: Ticket) {
+        if self.waiting.len() == self.waiting_jobs {
+            self.patience = None;
+        }
         self.waiting_jobs += usize::from(ticket.is_job());
         match ticket.bound_to() {
             "" => self.waiting.insert(key, ticket),
@@ -60,10 +63,12 @@ impl State {
             jobs: true,
         };
         let mut from = 0;
-        while let Some((key, index)) = self.next_assignment(from, &mut prefetch, now) {
+        while let Some((oldest, index)) = self.next_assignment(from, &mut prefetch, now) {
+            let overtaker = self.overtaker(oldest, prefetch.calls, now);
+            let (key, index) = overtaker.unwrap_or((oldest, index));
             let ticket = self.remove_waiting(key).expect("it was found");
             self.assign(index, key, ticket, now);
-            from = key;
+            from = oldest;
         }
     }
 
@@ -295,10 +300,13 @@ impl State {
             .map(|(key, ticket)| (*key, ticket.call.tool()))
     }
 
-    /// Refuse the oldest waiting calls for whose tools other nodes have `free_slots`. Others would only lose their place.
+    /// Refuse the calls whose turn is next, and for whose tools other nodes have `free_slots`. Others would only lose their place.
     pub(crate) fn give_back(&mut self, free_slots: impl Fn(&str) -> usize) {
-        let mut keys = Vec::new();
-        for (key, tool) in self.movable() {
+        let (mut keys, mut calls) = (Vec::new(), Vec::from_iter(self.movable()));
+        if self.patience.is_some() {
+            calls.reverse();
+        }
+        for (key, tool) in calls {
             if keys.len() < free_slots(tool) {
                 keys.push(key);
             }

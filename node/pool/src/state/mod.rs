@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `admission` | Accepts or rejects a call, and ends it on a timeout or a cancellation |
 //! | `dispatch` | The queue, the choice of a worker, prefetch, and recalls |
+//! | `overload` | Starts the newest call first while callers give up in the queue |
 //! | `jobs` | Reservations for jobs, and how many jobs the pool can take |
 //! | `backlogs` | The load of a large pool, and the lag of its workers |
 //! | `slot_waits` | Takes back the slots of workflows that only wait |
@@ -23,6 +24,7 @@ mod dispatch;
 mod jobs;
 #[cfg(any(test, feature = "model"))]
 pub(crate) mod model;
+mod overload;
 mod quarantine;
 mod results;
 mod slot_waits;
@@ -103,6 +105,8 @@ pub(crate) struct State {
     waiting_jobs: usize,
     /// Calls that wait for the worker of their session, by its id.
     bound: HashMap<String, BTreeMap<CallKey, Ticket>>,
+    /// Under overload: how long callers wait before they give up.
+    patience: Option<Duration>,
     /// Jobs that take part of the pool's capacity without holding a slot.
     credits: HashMap<CallKey, Credit>,
     /// Whether a job has timed out behind calls, and none has got a slot since.

@@ -80,7 +80,7 @@ impl State {
         }
         let ran = Duration::from_micros(result.execution_time_us);
         self.worker_lag.record(&running, ran, now);
-        let ticket = running.ticket;
+        let (queue_time, ticket) = (running.queue_time(), running.ticket);
         let tool = ticket.call.tool();
         if let Some(tool) = self.tools.get_mut(tool) {
             let duration_us = result.execution_time_us as f32;
@@ -93,16 +93,16 @@ impl State {
         let label = CallResult::of_answer(&result);
         self.effects.finished.push((duration, label));
         let answer = if result.deadline_passed {
-            match ticket.follows_links() && result.not_begun {
+            self.record_give_up(&ticket, queue_time, now);
+            match result.not_begun {
                 true => self.release_trial(&ticket),
-                false => self.record_timeout(&ticket, now),
+                false => self.record_timeout(&ticket, queue_time, now),
             }
             let maybe = !result.not_begun;
             Err(CallError::DeadlineExceeded { maybe })
         } else {
             self.record_success(&ticket);
             self.quarantine.acquit(&ticket);
-            let queue_time = running.assigned.saturating_duration_since(ticket.admitted);
             Ok(CallOutcome {
                 queued_us: u64::try_from(queue_time.as_micros()).unwrap_or(u64::MAX),
                 result,

@@ -43,6 +43,14 @@ pub(super) struct HeldCall {
     pub(super) chunk_credits: u32,
 }
 
+impl HeldCall {
+    /// How long it has waited for its worker.
+    pub(super) fn queue_time(&self) -> Duration {
+        self.assigned
+            .saturating_duration_since(self.ticket.admitted)
+    }
+}
+
 /// Calls that compete for the same slots of a worker. Those beyond the slots are prefetched, and wait inside the worker.
 pub(super) struct Lane {
     slots: usize,

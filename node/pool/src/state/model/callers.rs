@@ -5,6 +5,20 @@ use super::*;
 pub(super) struct Call {
     answer: Answer,
     deadline: Instant,
+    user: &'static str,
+}
+
+/// How a call has ended for its caller.
+pub(super) struct Response {
+    pub(super) user: &'static str,
+    pub(super) time: Instant,
+    pub(super) outcome: Result<CallOutcome, CallError>,
+}
+
+impl Response {
+    pub(super) fn is_success(&self) -> bool {
+        self.outcome.as_ref().is_ok_and(|it| it.result.success)
+    }
 }
 
 impl World {
@@ -29,14 +43,26 @@ impl World {
         });
     }
 
-    fn call(&mut self, user: &str, work: Work, timeout: Option<Duration>) -> u64 {
+    pub(super) fn call(
+        &mut self,
+        user: &'static str,
+        work: Work,
+        timeout: Option<Duration>,
+    ) -> u64 {
         let mut call = work.call();
         call.principal.name = user.into();
         call.deadline = timeout.map(|timeout| self.now + timeout);
         let timeout = timeout.unwrap_or(ms(self.state.settings.call_timeout_ms));
         let (key, deadline) = (self.new_key(), self.now + timeout);
         match self.admit(key, call, work) {
-            Ok(answer) => drop(self.calls.insert(key, Call { answer, deadline })),
+            Ok(answer) => drop(self.calls.insert(
+                key,
+                Call {
+                    answer,
+                    deadline,
+                    user,
+                },
+            )),
             Err(error) => {
                 assert!(user == "ann", "a call of {user} is rejected: {error}");
                 self.open -= 1;
@@ -52,7 +78,7 @@ impl World {
                 answer => answer.expect("every call is answered"),
             };
             let has_begun = self.begun.contains_key(key);
-            match answer {
+            match &answer {
                 Ok(_) => assert!(has_begun),
                 Err(error) => {
                     assert!(
@@ -62,13 +88,18 @@ impl World {
                     let is_early = match error {
                         CallError::DeadlineExceeded { .. } => self.now < call.deadline,
                         CallError::QueueTimeout { waited, .. } => {
-                            waited < ms(self.state.settings.queue_timeout_ms)
+                            *waited < ms(self.state.settings.queue_timeout_ms)
                         }
                         _ => false,
                     };
                     assert!(!is_early, "a timer has fired early: {error}");
                 }
             }
+            self.responses.push(Response {
+                user: call.user,
+                time: self.now,
+                outcome: answer,
+            });
             self.open -= 1;
             false
         });

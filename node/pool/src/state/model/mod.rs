@@ -10,6 +10,8 @@
 
 mod callers;
 mod job_log;
+#[cfg(test)]
+mod load;
 #[cfg(feature = "model")]
 pub mod node;
 #[cfg(test)]
@@ -28,7 +30,7 @@ use snakepit_proto::worker as worker_proto;
 use snakepit_proto::worker::to_worker::Message;
 use tokio::sync::oneshot;
 
-use self::callers::Call;
+use self::callers::{Call, Response};
 use self::job_log::Job;
 use self::workers::Process;
 use super::{CancelResult, FIRST_KEY, ResultSender, STALL, State, Ticket, Timer, Worker};
@@ -126,6 +128,7 @@ struct World {
     /// When the function of each one has begun.
     begun: BTreeMap<u64, Instant>,
     calls: BTreeMap<u64, Call>,
+    responses: Vec<Response>,
     /// The keys of all attempts of jobs.
     attempts: HashSet<u64>,
     jobs: Vec<Job>,
@@ -162,6 +165,7 @@ impl World {
             work: BTreeMap::new(),
             begun: BTreeMap::new(),
             calls: BTreeMap::new(),
+            responses: Vec::new(),
             attempts: HashSet::new(),
             jobs: Vec::new(),
             open: 0,

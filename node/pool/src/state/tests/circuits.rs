@@ -171,3 +171,19 @@ fn a_dead_worker_is_one_failure() {
     bench.remove_worker(1, false);
     assert_eq!(bench.state.open_circuits(bench.now).count(), 0);
 }
+
+#[test]
+fn time_in_the_queue_opens_no_circuit() {
+    let mut bench = Bench::new(1, 1, 1);
+    let blocker = bench.call_as("bob", None).unwrap();
+    let queued = [(); 2].map(|()| bench.call_as("ann", Some(1_000)).unwrap());
+    bench.now += Duration::from_millis(300);
+    bench.send_result(1, blocker, 300_000, None);
+    for key in queued {
+        assert_eq!(bench.next_calls(1), Some(vec![key]));
+        bench.expire(key);
+        bench.next_cancel(1);
+        bench.send_result(1, key, 50_000, None);
+    }
+    bench.call_as("ann", Some(1_000)).unwrap();
+}

@@ -82,6 +82,14 @@ impl ReplacedPermits {
     }
 }
 
+/// A worker that has not sent its hello yet.
+#[derive(Clone)]
+pub(crate) struct Start {
+    worker_id: String,
+    pid: u32,
+    began_at: Instant,
+}
+
 /// The current state of a child, with its history.
 #[derive(Clone, Default)]
 pub(crate) struct ChildStatus {
@@ -93,6 +101,8 @@ pub(crate) struct ChildStatus {
     pub(crate) secrets: Arc<Secrets>,
     pub(crate) started: Option<Instant>,
     pub(crate) connection: Option<Arc<Connection>>,
+    /// The worker that is loading, possibly as the successor of the connected one.
+    pub(crate) start: Option<Start>,
     /// The state if there is no connection.
     pub(crate) idle_state: IdleState,
     pub(crate) restarts: u32,
@@ -119,19 +129,29 @@ impl Child {
 
 impl ChildStatus {
     pub(crate) fn set_starting(&mut self, worker_id: &str) {
-        self.idle_state = IdleState::Starting;
-        // While an old worker still runs, the status describes that worker.
-        if self.connection.is_none() {
-            worker_id.clone_into(&mut self.worker_id);
-            (self.pid, self.started) = (0, Some(Instant::now()));
+        self.start = Some(Start {
+            worker_id: worker_id.to_owned(),
+            pid: 0,
+            began_at: Instant::now(),
+        });
+        self.show_start();
+    }
+
+    /// Describe the worker that is loading, unless an old one still runs.
+    pub(crate) fn show_start(&mut self) {
+        if let (Some(start), None) = (&self.start, &self.connection) {
+            self.idle_state = IdleState::Starting;
+            self.worker_id.clone_from(&start.worker_id);
+            (self.pid, self.started) = (start.pid, Some(start.began_at));
         }
     }
 
     /// The process of the worker that is starting was created.
     pub(crate) fn set_pid(&mut self, pid: u32) {
-        if self.connection.is_none() {
-            self.pid = pid;
+        if let Some(start) = &mut self.start {
+            start.pid = pid;
         }
+        self.show_start();
     }
 
     /// There is no worker any more.

@@ -101,7 +101,7 @@ pub enum CallError {
         /// Why its last worker ended or did not start, with a hint.
         reason: String,
     },
-    /// The pool's first workers are still starting. The call will not run.
+    /// The pool has no worker, and one is starting. The call will not run.
     #[error(
         "the workers of pool {pool} are still starting ({} s so far); hint: the call did not run, {}",
         elapsed.as_secs(),

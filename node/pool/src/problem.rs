@@ -41,8 +41,6 @@ pub(crate) struct Problem {
     pub(crate) occurred_at: Instant,
     /// Whether the next worker is likely to fail in the same way.
     pub(crate) persistent: bool,
-    /// Whether a call has caused it, so that it says nothing about the next worker.
-    pub(crate) is_of_call: bool,
 }
 
 impl Problem {
@@ -52,7 +50,6 @@ impl Problem {
             log,
             occurred_at: Instant::now(),
             persistent,
-            is_of_call: false,
         }
     }
 
@@ -66,10 +63,8 @@ impl Problem {
                 "raise cancel_grace_ms, or cancel_yield_ms for streams; or make the tool async"
             }
         };
-        Some(Self {
-            is_of_call: true,
-            ..Self::new(format!("{}; hint: {hint}", reason.as_str()), log, false)
-        })
+        let reason = format!("{}; hint: {hint}", reason.as_str());
+        Some(Self::new(reason, log, false))
     }
 
     /// A process that ended before it was ready.

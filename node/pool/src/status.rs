@@ -268,8 +268,7 @@ impl State {
             slots: count(self.slots()),
             free: count(self.free_for(tool)),
             waiting: count(self.queued()),
-            circuit_open: self.no_workers_error().is_some()
-                || self.open_circuits(now).any(|name| name == tool),
+            circuit_open: self.slots() == 0 || self.open_circuits(now).any(|name| name == tool),
         })
     }
 }

@@ -25,7 +25,7 @@ mod retry;
 use std::sync::Arc;
 
 use prost::Message as _;
-use snakepit_pool::Pools;
+use snakepit_pool::{Load, Pools};
 use snakepit_proto::worker::Progress;
 use tokio_util::sync::CancellationToken;
 
@@ -70,13 +70,23 @@ impl Dispatcher {
         tasks::spawn_until(stop, lost_calls);
     }
 
-    /// After each poll of a peer, bounces the queued calls for which other nodes have free slots. The nodes that accepted
+    /// After each poll of a peer, bounces the queued calls that can start sooner on other nodes. The nodes that accepted
     /// those calls then run them elsewhere.
     async fn run_balancer(self: Arc<Self>) {
         loop {
             self.peers.wait_for_poll().await;
             self.pools
-                .give_back(|pool, tool| self.peers.free_slots(pool, Some(tool)));
+                .give_back(|pool, tool| self.room_elsewhere(pool, tool));
+        }
+    }
+
+    /// How many queued calls of a tool should move. If this node can't run them, even another node's queue is better.
+    fn room_elsewhere(&self, pool: &str, tool: &str) -> usize {
+        let can_run = |load: &Load| load.pool == pool && load.slots > 0 && !load.circuit_open;
+        let can_any_run = |loads: Vec<Load>| loads.iter().any(can_run);
+        match !can_any_run(self.pools.loads(tool)) && can_any_run(self.peers.loads(tool)) {
+            true => usize::MAX,
+            false => self.peers.free_slots(pool, Some(tool)),
         }
     }
 

@@ -184,7 +184,11 @@ impl Pool {
         for index in children.len()..size {
             children.push(start(index, false));
         }
-        for child in children.drain(size..) {
+        // While the remaining places load, a surplus one keeps serving. The watchdog stops it later.
+        let is_serving = |child: &Arc<Child>| size > 0 && child.status().connection.is_some();
+        let first_serving = children.iter().position(is_serving);
+        let kept = first_serving.map_or(size, |index| size.max(index + 1));
+        for child in children.drain(kept..) {
             child.stop.cancel();
         }
         if needs_quarantine {
@@ -302,13 +306,12 @@ impl Pool {
     }
 
     /// The error for a call that waited until a deadline and did not get a worker. If there is no worker, it says why:
-    /// the last problem, or that the first workers are still starting.
+    /// that workers are loading, or why they don't start. A crash says nothing about the next worker.
     pub(crate) fn wait_error(&self, waited: Duration, deadline_passed: bool) -> CallError {
         let pool = self.name.clone();
         if self.state().workers.is_empty() {
-            if let Some(problem) = self.problem().filter(|problem| !problem.is_of_call) {
-                let reason = problem.reason.clone();
-                return CallError::NoWorkers { pool, reason };
+            if let Some(error) = self.state().no_workers_error() {
+                return error;
             }
             if let Some(elapsed) = self.start_elapsed() {
                 return CallError::StillStarting {
@@ -316,6 +319,10 @@ impl Pool {
                     elapsed,
                     deadline_passed,
                 };
+            }
+            if let Some(problem) = self.throttle.problem() {
+                let reason = problem.reason.clone();
+                return CallError::NoWorkers { pool, reason };
             }
         }
         match deadline_passed {

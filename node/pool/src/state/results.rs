@@ -152,18 +152,27 @@ impl State {
         })
     }
 
-    /// Acknowledge a heartbeat. Replaces the worker if it is too old or needs too much memory.
-    pub(crate) fn handle_heartbeat(&mut self, key: WorkerKey, beat: &Heartbeat, now: Instant) {
+    /// Acknowledge a heartbeat. Replaces the worker if it is too old or needs too much memory. Returns whether the
+    /// worker has just turned out to need too much from its start.
+    pub(crate) fn handle_heartbeat(
+        &mut self,
+        key: WorkerKey,
+        beat: &Heartbeat,
+        now: Instant,
+    ) -> bool {
         let settings = self.settings.clone();
         let Some(worker) = self.worker_mut(key) else {
-            return;
+            return false;
         };
         worker.is_frozen = beat.loop_blocked && worker.has_stuck_call();
         if !worker.is_frozen {
             worker.last_message = now;
         }
-        worker.rss_bytes = beat.rss_bytes;
-        if settings.recycle_rss_bytes > 0 && beat.rss_bytes >= settings.recycle_rss_bytes {
+        let is_first = std::mem::replace(&mut worker.rss_bytes, beat.rss_bytes) == 0;
+        let is_large = (1..=beat.rss_bytes).contains(&settings.recycle_rss_bytes);
+        worker.started_large |= is_first && is_large;
+        // Its successor would be just as large, so an idle pool would reload forever.
+        if is_large && !(worker.started_large && worker.calls == 0) {
             worker.connection.retire(RetireReason::Memory);
         }
         if worker.is_too_old(settings.recycle_age_ms, now) {
@@ -171,6 +180,7 @@ impl State {
         }
         let number = beat.number;
         self.send(key, Message::HeartbeatAck(HeartbeatAck { number }));
+        is_first && is_large
     }
 
     /// Record how many events a worker has dropped since its stream began. Returns the increase.

@@ -182,6 +182,8 @@ pub(crate) struct Worker {
     age_factor: f64,
     pub(crate) calls: u64,
     pub(crate) rss_bytes: u64,
+    /// Whether it had reached `recycle_rss_bytes` at its first heartbeat.
+    pub(super) started_large: bool,
     /// Number of events that the worker dropped since its stream began.
     pub(super) events_dropped: u64,
 }
@@ -248,6 +250,7 @@ impl Worker {
             age_factor: 1.0 + 0.1 * rand::random::<f64>(),
             calls: 0,
             rss_bytes: 0,
+            started_large: false,
             events_dropped: 0,
         }
     }

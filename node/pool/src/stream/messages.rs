@@ -68,7 +68,13 @@ pub(crate) async fn read_messages(
                 }
             }
             Some(Message::Heartbeat(beat)) => {
-                pool.update(|state| state.handle_heartbeat(worker, &beat, now));
+                if pool.update(|state| state.handle_heartbeat(worker, &beat, now)) {
+                    tracing::warn!(
+                        pool = pool.name,
+                        rss_bytes = beat.rss_bytes,
+                        "a new worker already exceeds recycle_rss_bytes, so its first call will replace it; hint: raise that setting above the memory of a loaded worker"
+                    );
+                }
             }
             Some(Message::Goodbye(Goodbye {})) => {
                 connection.set_drained();

@@ -13,7 +13,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
+use futures_util::future::BoxFuture;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use crate::child::{Child, IdleState};
 use crate::connection::Connection;
@@ -67,6 +68,9 @@ impl RunningWorker {
     }
 }
 
+/// The start of a worker's successor. It also returns the permit with which the old worker may drain.
+type SuccessorStart = BoxFuture<'static, Option<(Box<RunningWorker>, OwnedSemaphorePermit)>>;
+
 /// Why a child needs another worker.
 enum WorkerExit {
     /// A successor is ready. The old worker drains in the background.
@@ -75,6 +79,20 @@ enum WorkerExit {
     Deliberate,
     /// Ended unexpectedly.
     Crashed { uptime: Duration, had_jobs: bool },
+}
+
+impl Child {
+    /// Wait for a successor that is loading, although it no longer has a worker to replace.
+    async fn adopt(&self, start: SuccessorStart) -> Option<Box<RunningWorker>> {
+        {
+            let mut status = self.status();
+            status.set_idle(IdleState::Starting);
+            status.show_start();
+        }
+        let (worker, permit) = start.await?;
+        self.replaced.release(permit);
+        Some(worker)
+    }
 }
 
 impl Pool {
@@ -92,7 +110,8 @@ impl Pool {
             };
             let mut renewals = worker.renewals.clone();
             let mut pause = Duration::ZERO;
-            match self.serve(&child, worker).await {
+            let mut start = None;
+            match self.serve(&child, worker, &mut start).await {
                 WorkerExit::Replaced(worker) => successor = Some(worker),
                 WorkerExit::Deliberate => crashes = 0,
                 WorkerExit::Crashed { uptime, had_jobs } => {
@@ -112,6 +131,12 @@ impl Pool {
                 }
             }
             if child.stop.is_cancelled() {
+                continue;
+            }
+            // The worker has ended before its successor was ready. Loading another one could take minutes.
+            if let Some(start) = start {
+                self.record_restart(&child, Duration::ZERO);
+                successor = child.adopt(start).await;
                 continue;
             }
             self.record_restart(&child, pause);
@@ -142,16 +167,16 @@ impl Pool {
         events::worker_restarted(&self.name, restarts, pause, id, reason);
     }
 
-    /// Serve with a worker from its hello until it ends or a successor is ready.
+    /// Serve with a worker from its hello until it ends or a successor is ready. An unfinished start stays in `successor`.
     async fn serve(
         self: &Arc<Self>,
         child: &Arc<Child>,
         mut worker: Box<RunningWorker>,
+        successor: &mut Option<SuccessorStart>,
     ) -> WorkerExit {
         worker.record_ready(child);
         let mut renewals = worker.renewals.clone();
         let mut is_retired = false;
-        let mut successor = None;
         let kill_reason = loop {
             if is_retired && successor.is_none() {
                 let (pool, child, replaced) = (
@@ -160,7 +185,7 @@ impl Pool {
                     child.replaced.semaphore.clone(),
                 );
                 let requests = worker.renewals.clone();
-                successor = Some(Box::pin(async move {
+                *successor = Some(Box::pin(async move {
                     let permit = replaced.acquire_owned().await.ok()?;
                     let is_renewal = requests.has_changed().unwrap_or(false);
                     Some((pool.start_worker(&child, is_renewal).await?, permit))
@@ -175,15 +200,26 @@ impl Pool {
                     }
                 }
                 () = child.stop.cancelled() => {
-                    // A successor would get calls, and end with this function.
-                    drop(successor);
+                    // A successor would get calls, and end with the child.
+                    *successor = None;
                     self.drain_and_end(child, worker, ExitReason::Stopped).await;
                     return WorkerExit::Deliberate;
                 }
                 _ = connection.drain_request.wait() => {
-                    drop(successor);
                     child.status().problem = None;
-                    self.drain_and_end(child, worker, ExitReason::Drained).await;
+                    let is_loading = child.status().start.is_some();
+                    let (pool, child) = (self.clone(), child.clone());
+                    let drain = async move {
+                        pool.drain_and_end(&child, worker, ExitReason::Drained).await;
+                    };
+                    // A successor needs its supervisor as soon as it is ready.
+                    match is_loading {
+                        true => self.spawn_task(drain),
+                        false => {
+                            *successor = None;
+                            drain.await;
+                        }
+                    }
                     return WorkerExit::Deliberate;
                 }
                 // A request through `connection` would be lost if the worker connects again at this moment.
@@ -198,7 +234,7 @@ impl Pool {
                 next = async { successor.as_mut().expect("it is set").await },
                     if successor.is_some() =>
                 {
-                    successor = None;
+                    *successor = None;
                     // If the start failed, the old worker continues.
                     if let Some((next, permit)) = next {
                         child.status().problem = None;
@@ -212,8 +248,8 @@ impl Pool {
                 }
             }
         };
-        // A successor would get calls, and end with this function.
-        drop(successor);
+        // One that still waits for a permit would block the starts of other children.
+        successor.take_if(|_| child.status().start.is_none());
         self.clean_up(child, worker, kill_reason).await
     }
 

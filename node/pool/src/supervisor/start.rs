@@ -66,6 +66,7 @@ impl Pool {
         let result = self
             .try_start(child, credentials, standby, renewals, is_renewal)
             .await;
+        child.status().start = None;
         match result {
             Ok(worker) => {
                 self.throttle.clear();

@@ -10,7 +10,7 @@ use crate::state::STALL;
 
 impl Pool {
     /// Until stopped: kill workers that send no heartbeat, recall waiting calls from stalled workers, assign calls
-    /// to workers that are no longer tainted, and stop the extra worker for suspect jobs when it is no longer needed.
+    /// to workers that are no longer tainted, and stop workers beyond the pool's size when they are no longer needed.
     pub(crate) async fn run_watchdog(self: Arc<Self>) {
         loop {
             let calls_waiting = self.update(|state| {
@@ -23,7 +23,8 @@ impl Pool {
             if !self.offer {
                 // The node does not manage external processes. Keep-alive closes their dead connections.
                 self.kill_silent();
-                if self.children.lock().iter().any(|child| child.is_quarantine) {
+                let size = self.settings().size;
+                if self.children.lock().len() > size {
                     self.resize();
                 }
             }

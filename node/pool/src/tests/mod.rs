@@ -4,6 +4,7 @@
 
 mod calls;
 mod ends;
+mod loading;
 mod replacement;
 mod starts;
 

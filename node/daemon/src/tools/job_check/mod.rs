@@ -37,7 +37,7 @@ use super::placement::candidates;
 use crate::failure::Failure;
 use crate::jobs::Jobs;
 
-/// The time for each of the two passes, including the start of its worker.
+/// The time for each of the two passes, from when its first worker has loaded.
 pub(super) const PASS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The code that is being replaced.

@@ -38,7 +38,6 @@ pub(super) struct Pass<'a> {
     settings: &'a PoolSettings,
     /// The id of the new release, even if `settings` are those of the baseline.
     release: &'a str,
-    deadline: Instant,
 }
 
 impl<'a> Pass<'a> {
@@ -51,7 +50,6 @@ impl<'a> Pass<'a> {
             checker,
             settings,
             release,
-            deadline: Instant::now() + PASS_TIMEOUT,
         }
     }
 
@@ -61,29 +59,35 @@ impl<'a> Pass<'a> {
         backlog: &mut Backlog,
         mut report: impl FnMut(Job, JobVerdict),
     ) -> &'static str {
-        let mut has_started = false;
-        while !backlog.is_empty() && Instant::now() < self.deadline {
-            match self.start_worker().await {
-                Ok(worker) => self.use_worker(worker, backlog, &mut report).await,
+        let mut deadline = None;
+        let is_late = |deadline: Option<Instant>| deadline.is_some_and(|it| Instant::now() >= it);
+        while !backlog.is_empty() && !is_late(deadline) {
+            match self.start_worker(deadline).await {
+                Ok(worker) => {
+                    let end = *deadline.get_or_insert_with(|| Instant::now() + PASS_TIMEOUT);
+                    self.use_worker(worker, backlog, end, &mut report).await;
+                }
                 Err(reason) => {
                     let (catalog, pool) = (&self.checker.catalog, &self.settings.name);
                     backlog.retain_own(|tool| catalog.tool_spec(tool, pool).is_some());
-                    let is_late = has_started && Instant::now() >= self.deadline;
-                    return if is_late { OUT_OF_TIME } else { reason };
+                    return if is_late(deadline) {
+                        OUT_OF_TIME
+                    } else {
+                        reason
+                    };
                 }
             }
-            has_started = true;
         }
         OUT_OF_TIME
     }
 
-    async fn start_worker(&self) -> Result<CheckWorker, &'static str> {
+    async fn start_worker(&self, deadline: Option<Instant>) -> Result<CheckWorker, &'static str> {
         if self.settings.size == 0 {
             return Err(NO_SIZE);
         }
         let start = self.checker.catalog.pools.start_check_worker(self.settings);
         let limit = Instant::now() + Duration::from_millis(self.settings.start_timeout_ms);
-        let started = timeout_at(limit.min(self.deadline), start).await;
+        let started = timeout_at(deadline.map_or(limit, |it| it.min(limit)), start).await;
         started.map_err(|_| SLOW_WORKER)?.map_err(|_| NO_WORKER)
     }
 
@@ -92,13 +96,14 @@ impl<'a> Pass<'a> {
         &self,
         mut worker: CheckWorker,
         backlog: &mut Backlog,
+        deadline: Instant,
         report: &mut impl FnMut(Job, JobVerdict),
     ) {
         backlog.retain_own(|tool| worker.tool(tool).is_some());
         let mut next = self.load(backlog.pop()).await;
         while let Some((mut job, loaded)) = next {
             let began = Instant::now();
-            let following = (began < self.deadline).then(|| backlog.pop()).flatten();
+            let following = (began < deadline).then(|| backlog.pop()).flatten();
             let verdict;
             (verdict, next) = tokio::join!(ask(&mut worker, &job, loaded), self.load(following));
             // After a failure, this covers the start of another worker.

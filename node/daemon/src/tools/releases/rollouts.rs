@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// An upload that receives no new part for this long is considered abandoned.
 const UPLOAD_IDLE_MAX_MS: u64 = 30_000;
-/// The timeout for a rollout after its upload, on top of the pool's `start_timeout_ms`.
+/// The timeout for a rollout after its upload, on top of the time that its workers may take to start.
 const INSTALL_MAX_MS: u64 = 30 * 60_000;
 
 /// The maximum length of the warnings in a logged failure reason.
@@ -161,7 +161,7 @@ fn decide(
         None => {
             failed("no available node has the labels that the pool's placement requires".into())
         }
-        Some(node) if idle_ms > INSTALL_MAX_MS + start_timeout_ms(candidate) => failed(format!(
+        Some(node) if idle_ms > INSTALL_MAX_MS + starts_max_ms(candidate, node) => failed(format!(
             "the rollout timed out while node {} was {}",
             node.node_id, node.state
         )),
@@ -174,10 +174,14 @@ fn is_in(node: &RolloutProgress, states: &[RolloutState]) -> bool {
     RolloutState::from_name(&node.state).is_some_and(|state| states.contains(&state))
 }
 
-fn start_timeout_ms(release: &Release) -> u64 {
+/// How long a node's workers may take to start: one for each pass of the job check, and then the standby workers in batches.
+fn starts_max_ms(release: &Release, node: &RolloutProgress) -> u64 {
     let settings = json::read(&release.definition_json).unwrap_or_default();
-    let configured_ms = settings["start_timeout_ms"].as_u64();
-    configured_ms.unwrap_or_else(|| PoolSettings::default().start_timeout_ms)
+    let setting = |name: &str, default: u64| settings[name].as_u64().unwrap_or(default);
+    let defaults = PoolSettings::default();
+    let batch = setting("start_batch", defaults.start_batch as u64).max(1);
+    let starts = 2 + u64::from(node.desired).div_ceil(batch);
+    starts * setting("start_timeout_ms", defaults.start_timeout_ms)
 }
 
 #[cfg(test)]
@@ -213,6 +217,23 @@ mod tests {
             let outcome = decide(&candidate, &nodes, &[], idle_ms).map(|(outcome, _)| outcome);
             assert_eq!(outcome, expected, "{states} after {idle_ms} ms");
         }
+    }
+
+    #[test]
+    fn a_rollout_has_time_for_each_batch_of_slow_workers() {
+        let candidate = Release {
+            size: 1,
+            parts: vec![1],
+            definition_json: r#"{"start_batch": 1}"#.into(),
+            ..Release::default()
+        };
+        let nodes = [RolloutProgress {
+            state: "starting".into(),
+            desired: 16,
+            ..RolloutProgress::default()
+        }];
+        assert_eq!(decide(&candidate, &nodes, &[], 18 * 300_000), None);
+        assert!(decide(&candidate, &nodes, &[], 24 * 3_600_000).is_some());
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::tools::Catalog;
 use crate::tools::job_check::{Backlog, Baseline, JobChecker, PASS_TIMEOUT};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long to wait for another node, which may respond without making progress.
+/// How long to wait for another node, which may respond without making progress. The starts of its two workers are extra.
 const WAIT_MAX: Duration = PASS_TIMEOUT.saturating_mul(3);
 
 /// What a node reports about the check of a rollout. `None` if it won't run it.
@@ -33,7 +33,7 @@ pub(super) async fn run(
 ) {
     let mut check = None;
     if !backlog.is_empty() {
-        check = wait_for_peers(&checker.catalog, &settings.name, &release.rollout).await;
+        check = wait_for_peers(&checker.catalog, settings, &release.rollout).await;
     }
     if check.is_none() {
         let id = release_id(&release.digest);
@@ -83,10 +83,15 @@ pub(super) fn has_refused(node: &RolloutProgress) -> bool {
 }
 
 /// The findings of another node, or `None` when it is this node's turn.
-async fn wait_for_peers(catalog: &Catalog, pool: &str, rollout: &str) -> Option<JobCheck> {
-    let own_id = catalog.replica.id();
+async fn wait_for_peers(
+    catalog: &Catalog,
+    settings: &PoolSettings,
+    rollout: &str,
+) -> Option<JobCheck> {
+    let (own_id, pool) = (catalog.replica.id(), &settings.name);
+    let timeout = WAIT_MAX + 2 * Duration::from_millis(settings.start_timeout_ms);
     let began = Instant::now();
-    while began.elapsed() < WAIT_MAX {
+    while began.elapsed() < timeout {
         let members = catalog.replica.group.status().members;
         let others = members.iter().filter(|it| it.id != own_id);
         let nodes =

@@ -209,3 +209,26 @@ fn calls_are_refused_with_the_reason_if_no_worker_can_start() {
     let (last, _c) = bench.call();
     assert_eq!(bench.next_calls(2), Some(vec![last]));
 }
+
+#[test]
+fn a_worker_that_starts_above_its_memory_limit_is_reported_and_kept_until_it_is_used() {
+    let mut bench = Bench::new(2, 1, 1);
+    bench.change_settings(|settings| settings.recycle_rss_bytes = 100);
+    // Returns whether the worker is reported, and whether it is replaced.
+    let beat = |bench: &mut Bench, worker, rss_bytes| {
+        let beat = worker_proto::Heartbeat {
+            rss_bytes,
+            ..Default::default()
+        };
+        let is_reported = bench.state.handle_heartbeat(worker, &beat, bench.now);
+        let worker = bench.state.worker_mut(worker).unwrap();
+        (is_reported, worker.is_worn_out())
+    };
+    assert_eq!(beat(&mut bench, 1, 150), (true, false));
+    assert_eq!(beat(&mut bench, 1, 150), (false, false));
+    assert_eq!(beat(&mut bench, 2, 50), (false, false));
+    assert_eq!(beat(&mut bench, 2, 150), (false, true), "it leaks");
+    let (key, _answer) = bench.call();
+    bench.send_result(1, key, 10, None);
+    assert_eq!(beat(&mut bench, 1, 150), (false, true));
+}

@@ -223,8 +223,19 @@ pub struct Load {
     pub free: u32,
     /// Number of waiting calls.
     pub waiting: u32,
-    /// Whether the pool cannot run the tool now: its circuit is open, or it lacks workers.
+    /// Whether the pool cannot run the tool now: its circuit is open, it lacks workers, or all are ejected.
     pub circuit_open: bool,
+}
+
+/// How a tool fares in the same pool on the other nodes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Elsewhere {
+    /// A counter of its successes.
+    pub successes: u64,
+    /// Whether any of them has a worker in which it doesn't keep raising.
+    pub has_worker: bool,
+    /// Whether such a node has a free slot.
+    pub has_free_slot: bool,
 }
 
 /// The worker of a call.

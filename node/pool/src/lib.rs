@@ -58,8 +58,8 @@ mod supervisor;
 mod throttle;
 
 pub use call::{
-    Assigned, Assignment, CallContext, CallOutcome, CallResult, ChainLink, Load, PoolReadiness,
-    ToolCall, ValueSource,
+    Assigned, Assignment, CallContext, CallOutcome, CallResult, ChainLink, Elsewhere, Load,
+    PoolReadiness, ToolCall, ValueSource,
 };
 pub use catalog::{KnownTool, Provider, StartingPool};
 pub use check_worker::CheckWorker;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::{cluster, peer};
 
-use crate::call::{Load, PoolReadiness};
+use crate::call::{Elsewhere, Load, PoolReadiness};
 use crate::child::{Child, IdleState};
 use crate::error::CallError;
 use crate::pool::Pool;
@@ -107,7 +107,7 @@ impl Pools {
             let state = pool.state();
             if pool.offer {
                 let external = state.workers.iter();
-                workers.extend(external.map(|worker| worker_status(worker, now)));
+                workers.extend(external.map(|worker| worker_status(&state, worker, now)));
             }
             for worker in &mut workers {
                 worker.node_id = pool.shared.node_id;
@@ -176,6 +176,17 @@ impl Pools {
         }
     }
 
+    /// Tell each pool how the tools that raise in its workers fare on other nodes. `elsewhere` gets a pool and a tool, and is
+    /// called without the lock of the pool.
+    pub fn observe(&self, elsewhere: impl Fn(&str, &str) -> Elsewhere) {
+        for pool in self.all().iter() {
+            let tools = pool.state().raising_tools().into_iter();
+            let reports = tools.map(|tool| (tool.clone(), elsewhere(&pool.name, &tool)));
+            let reports = reports.collect();
+            pool.update(|state| state.observe(reports, Instant::now()));
+        }
+    }
+
     /// The capacity of each pool, as nodes report it to each other.
     pub fn capacities(&self) -> Vec<peer::PoolCapacity> {
         let now = Instant::now();
@@ -198,8 +209,12 @@ impl Pools {
                 circuits_open: state.open_circuits(now).cloned().collect(),
                 offer: pool.offer,
                 journal: state.settings.journal.name().to_owned(),
+                health: state.tool_health().collect(),
                 ..Default::default()
             };
+            let is_ejected = |tool: &String| state.usable_slots(tool, now).is_none();
+            let ejected = state.raising_tools().into_iter().filter(is_ejected);
+            report.circuits_open.extend(ejected);
             state.report_tools(&mut report);
             report
         };
@@ -259,16 +274,18 @@ snakepit_machine::text_enum! {
 impl State {
     /// The load for a tool, if the pool offers it.
     pub(crate) fn load(&self, node: u64, offer: bool, tool: &str, now: Instant) -> Option<Load> {
-        let exact = self.offers(tool);
+        let (exact, free) = (self.offers(tool), self.usable_slots(tool, now));
         (exact || self.offers(ANY_TOOL)).then(|| Load {
             node,
             pool: self.settings.name.clone(),
             offer,
             exact,
             slots: count(self.slots()),
-            free: count(self.free_for(tool)),
+            free: count(free.unwrap_or(0)),
             waiting: count(self.queued()),
-            circuit_open: self.slots() == 0 || self.open_circuits(now).any(|name| name == tool),
+            circuit_open: self.slots() == 0
+                || free.is_none()
+                || self.open_circuits(now).any(|name| name == tool),
         })
     }
 }
@@ -389,12 +406,12 @@ fn place_status(pool: &Pool, child: &Child, now: Instant) -> cluster::Worker {
         problem: problem.map_or_else(String::new, |problem| problem.reason.clone()),
         problem_age_ms: problem.map_or(0, |problem| ms(now - problem.occurred_at)),
         place: count(child.index),
-        ..worker.map_or_else(idle, |worker| worker_status(worker, now))
+        ..worker.map_or_else(idle, |worker| worker_status(&state, worker, now))
     }
 }
 
 /// What a pool knows about a connected worker.
-fn worker_status(worker: &Worker, now: Instant) -> cluster::Worker {
+fn worker_status(pool: &State, worker: &Worker, now: Instant) -> cluster::Worker {
     let state = if worker.draining {
         "draining"
     } else if worker.reconnecting {
@@ -417,6 +434,7 @@ fn worker_status(worker: &Worker, now: Instant) -> cluster::Worker {
         gil: worker.hello.gil,
         code: worker.hello.code.clone(),
         principal: worker.principal.clone(),
+        failing_tools: pool.failing_tools(worker),
         ..cluster::Worker::default()
     }
 }

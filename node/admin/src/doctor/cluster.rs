@@ -90,6 +90,7 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
             let workers = members.into_iter().filter_map(|(_, workers)| workers.ok());
             let workers: Vec<_> = workers.flatten().collect();
             super::workers::check_crashes(&mut checks, &workers);
+            super::workers::check_outliers(&mut checks, &workers);
             super::workers::check_packages(&mut checks, workers.into_iter());
         }
         Err(error) => checks.warn("pools", error.message, error.hint.unwrap_or_default()),

@@ -1,4 +1,4 @@
-//! Finds workers that keep crashing, and workers whose Python package is outdated.
+//! Finds workers that keep crashing or raising, and workers whose Python package is outdated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +22,20 @@ pub(super) fn check_crashes(checks: &mut Checks, workers: &[Worker]) {
         );
         let remedy = "check `snakepit worker ls --wide` and `snakepit worker logs`";
         checks.warn("crashes", found, remedy);
+    }
+}
+
+/// Report workers in which a tool keeps raising, although it succeeds in others.
+pub(super) fn check_outliers(checks: &mut Checks, workers: &[Worker]) {
+    for worker in workers.iter().filter(|it| !it.failing_tools.is_empty()) {
+        let (id, tools) = (&worker.id, worker.failing_tools.join(", "));
+        let found = format!(
+            "worker {id} on node {} keeps raising in calls of {tools}, which other workers complete",
+            worker.node_id
+        );
+        let remedy =
+            format!("check `snakepit worker logs`, and run `snakepit worker restart {id}`");
+        checks.warn("workers", found, remedy);
     }
 }
 

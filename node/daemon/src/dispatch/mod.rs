@@ -25,6 +25,7 @@ mod retry;
 use std::sync::Arc;
 
 use prost::Message as _;
+use snakepit_machine::JobRows as _;
 use snakepit_pool::{Load, Pools};
 use snakepit_proto::worker::Progress;
 use tokio_util::sync::CancellationToken;
@@ -75,6 +76,12 @@ impl Dispatcher {
     async fn run_balancer(self: Arc<Self>) {
         loop {
             self.peers.wait_for_poll().await;
+            self.pools.observe(|pool, tool| {
+                // A node whose jobs are paused would leave them waiting.
+                let pauses = self.replica.state.rows().pauses().unwrap_or_default();
+                self.peers
+                    .elsewhere(pool, tool, |node| !pauses.covers(node))
+            });
             self.pools
                 .give_back(|pool, tool| self.room_elsewhere(pool, tool));
         }

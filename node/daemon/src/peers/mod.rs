@@ -5,8 +5,10 @@
 //! |---|---|
 //! | `requests` | Short requests about keys, releases and calls |
 //! | `items` | Streams a job's items from the node that runs it |
+//! | `health` | Summarizes how a pool's tools and workers fare on the other nodes |
 //! | `known_tools` | Omits unchanged tool specs from load reports |
 
+mod health;
 mod items;
 
 pub(crate) mod known_tools;

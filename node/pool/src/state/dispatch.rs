@@ -141,7 +141,7 @@ impl State {
     }
 
     /// The index of the best worker: the preferred one if it is free, else the free one with the fewest calls,
-    /// else, for quick tools, the busy one with the fewest calls. Tainted workers come last. If workers differ, only
+    /// else, for quick tools, the busy one with the fewest calls. Ejected workers don't count, and tainted ones come last. If workers differ, only
     /// those that accept the size of the call count, and only those with its tool, if there are any.
     pub(super) fn choose_worker(
         &self,
@@ -162,6 +162,9 @@ impl State {
             };
             is_suitable && worker.accepts_calls() && worker.accepts_size(ticket.bytes)
         });
+        let workers = candidates.clone().map(|(_, worker)| worker);
+        let alternatives = self.alternatives_among(workers, tool, ticket.may_leave());
+        let candidates = candidates.filter(|(_, worker)| !alternatives.eject(worker, now));
         // The quarantine worker is expected to crash.
         let is_tainted = |worker: &Worker| worker.tainted(now) && !worker.is_quarantine;
         let avoid_tainted = candidates.clone().any(|(_, worker)| !is_tainted(worker));
@@ -232,6 +235,7 @@ impl State {
     fn send_to(&mut self, index: usize, key: CallKey, ticket: &mut Ticket, now: Instant) {
         let queue_time = now.saturating_duration_since(ticket.admitted);
         self.effects.queue_times.push(queue_time);
+        self.record_call(index, ticket.call.tool(), now);
         let worker = &mut self.workers[index];
         if let Some(link) = ticket.call.link.filter(|link| link.number == 1) {
             self.chains.push_front((link.chain, worker.key()));

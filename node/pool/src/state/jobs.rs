@@ -114,7 +114,9 @@ impl State {
         };
         let mut tools = Vec::new();
         for (name, tool) in &self.tools {
-            if self.ready().any(|worker| is_usable(worker, name)) {
+            let alternatives = self.alternatives(name);
+            let mut workers = self.ready().filter(|it| !alternatives.eject(it, now));
+            if workers.any(|worker| is_usable(worker, name)) {
                 let running_max = tool.spec.durable.unwrap_or_default().running_max;
                 tools.push((name.clone(), running_max));
             }

@@ -15,6 +15,7 @@
 //! | `slot_waits` | Takes back the slots of workflows that only wait |
 //! | `quarantine` | Finds the job that keeps crashing a shared worker |
 //! | `circuit` | The circuit breakers of calls |
+//! | `outliers` | Keeps work away from a worker in which a tool keeps raising |
 //! | `workers`, `results` | Workers join and leave, and send messages |
 
 mod admission;
@@ -24,6 +25,7 @@ mod dispatch;
 mod jobs;
 #[cfg(any(test, feature = "model"))]
 pub(crate) mod model;
+mod outliers;
 mod overload;
 mod quarantine;
 mod results;
@@ -48,7 +50,7 @@ use self::quarantine::Quarantine;
 use self::starvation::Starvation;
 pub(crate) use self::ticket::{ResultSender, Ticket, split_token};
 pub(crate) use self::worker::{ToolSet, Worker};
-use crate::call::{CallContext, CallOutcome, CallResult};
+use crate::call::{CallContext, CallOutcome, CallResult, Elsewhere};
 use crate::connection::{Connection, WorkerKey};
 use crate::error::CallError;
 use crate::settings::{Concurrency, PoolSettings};
@@ -74,6 +76,8 @@ struct Tool {
     spec: ToolSpec,
     /// The pool's only estimate of the run time.
     average_us: f32,
+    /// How many of its calls and jobs have succeeded here.
+    successes: u64,
     /// Whether its latest job could be prefetched. The next one most likely has the same options.
     prefetches_jobs: bool,
     /// How long its latest job took to be claimed.
@@ -116,6 +120,8 @@ pub(crate) struct State {
     pub(crate) workers: Vec<Worker>,
     tools: HashMap<String, Tool>,
     circuits: HashMap<String, Circuits>,
+    /// How the tools that raise here fare on other nodes.
+    elsewhere: HashMap<String, Elsewhere>,
     /// The latest chains with their workers, the newest first.
     chains: VecDeque<(u64, WorkerKey)>,
     /// Whether a worker has ever been ready, so that the pool's tools are known.

@@ -102,6 +102,7 @@ impl State {
             Err(CallError::DeadlineExceeded { maybe })
         } else {
             self.record_success(&ticket);
+            self.record_outcome(key, ticket.call.tool(), &result, now);
             self.quarantine.acquit(&ticket);
             Ok(CallOutcome {
                 queued_us: u64::try_from(queue_time.as_micros()).unwrap_or(u64::MAX),

@@ -1,6 +1,6 @@
 //! A connected worker and its calls.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -114,6 +114,18 @@ impl Lane {
     }
 }
 
+/// The consecutive exceptions of one tool in one worker.
+pub(super) struct Streak {
+    pub(super) exceptions: u32,
+    /// Those that followed a success elsewhere.
+    pub(super) confirmations: u32,
+    /// The tool's successes in other workers since the streak began.
+    pub(super) successes: u64,
+    pub(super) successes_at_exception: u64,
+    /// The successes and the time when the worker last got a call of the tool.
+    pub(super) last_call: (u64, Instant),
+}
+
 /// The tools of a worker. Workers of a pool with equal tools share them.
 pub(crate) struct ToolSet {
     pub(crate) specs: Vec<ToolSpec>,
@@ -159,6 +171,8 @@ pub(crate) struct Worker {
     single_thread_tools: BTreeSet<String>,
     /// Tools whose parameters differ in a newer worker of the pool.
     pub(super) outdated_tools: BTreeSet<String>,
+    /// The tools whose last call here has raised.
+    pub(super) streaks: BTreeMap<String, Streak>,
     /// Number of its calls that are attempts of jobs or reservations.
     pub(crate) jobs: usize,
     /// Number of its reservations.
@@ -236,6 +250,7 @@ impl Worker {
             all: Lane::new(slots as usize, now),
             thread: Lane::new(1, now),
             outdated_tools: BTreeSet::new(),
+            streaks: BTreeMap::new(),
             jobs: 0,
             reserved: 0,
             is_quarantine: false,

@@ -90,6 +90,7 @@ impl State {
             let tool = Tool {
                 spec: spec.clone(),
                 average_us: previous.map_or(AVERAGE_US_DEFAULT, |tool| tool.average_us),
+                successes: previous.map_or(0, |tool| tool.successes),
                 prefetches_jobs: previous.is_some_and(|tool| tool.prefetches_jobs),
                 claim_time: Duration::ZERO,
                 claims_until: None,

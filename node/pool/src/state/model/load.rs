@@ -116,3 +116,84 @@ fn calls_start_in_order_while_nobody_gives_up() {
     assert!(world.success_rate("bob") < 1.0);
     assert!(world.begun.range(first..).map(|(_, time)| time).is_sorted());
 }
+
+impl World {
+    /// The fraction of the responses so far that have come from a worker. Forgets them.
+    fn take_share_of(&mut self, worker: WorkerKey) -> f64 {
+        let (responses, id) = (std::mem::take(&mut self.responses), worker.to_string());
+        let outcomes = responses.iter().filter_map(|it| it.outcome.as_ref().ok());
+        outcomes.filter(|it| it.worker_id == id).count() as f64 / responses.len() as f64
+    }
+}
+
+#[test]
+fn a_sick_worker_gets_few_calls_until_it_recovers() {
+    for (slots, load) in [(1, 0.05), (1, 0.6), (1, 1.5), (8, 0.6)] {
+        let mut world = World::loaded(3, slots);
+        let (sick, time) = (
+            world.state.workers[0].key(),
+            CALL.mul_f64(150.0 / load) / slots,
+        );
+        world.sick.insert(sick);
+        world.add_load("bob", load, time, Patience::Unlimited);
+        world.run();
+        let share = world.take_share_of(sick);
+        assert!(share < 0.1, "{share} with {slots} slots at {load}");
+        let named = |world: &World| -> Vec<_> {
+            let workers = world.state.workers.iter();
+            workers
+                .map(|it| world.state.failing_tools(it).join(","))
+                .collect()
+        };
+        assert_eq!(named(&world), ["Slow", "", ""]);
+        world.sick.clear();
+        world.add_load("bob", load, time, Patience::Unlimited);
+        world.run();
+        let share = world.take_share_of(sick);
+        assert!(share > 0.25, "{share} with {slots} slots at {load}");
+        assert_eq!(named(&world), ["", "", ""]);
+    }
+}
+
+#[test]
+fn a_sick_worker_gets_few_jobs() {
+    let mut world = World::loaded(4, 1);
+    let sick = world.state.workers[0].key();
+    world.sick.insert(sick);
+    let work = Work {
+        tool: Tool::Slow,
+        duration: CALL,
+        crashes: false,
+    };
+    (0..300).for_each(|_| world.add_job(ms(0), work, FOREVER));
+    world.run();
+    let jobs = world.state.workers[0].calls;
+    assert!(jobs < 30, "{jobs}");
+}
+
+#[test]
+fn bad_inputs_fail_no_other_call() {
+    // Bursts in which the tool raises everywhere, and a steady stream.
+    for (bursts, size) in [(10, 100), (1_000, 1)] {
+        let (mut world, time) = (World::loaded(3, 1), 300 * CALL);
+        world.add_load("bob", 0.7, time, Patience::Timeout(15 * CALL));
+        let work = Work {
+            tool: Tool::Slow,
+            duration: CALL,
+            crashes: false,
+        };
+        for _ in 0..bursts {
+            let burst = world.up_to(time.as_millis() as u64);
+            for number in 0..size {
+                world.open += 1;
+                world.after(burst + ms(number), move |world| {
+                    let key = world.call("carl", work, None);
+                    world.bad_inputs.insert(key);
+                });
+            }
+        }
+        world.run();
+        assert_eq!(world.success_rate("bob"), 1.0, "{bursts} bursts");
+        assert_eq!(world.processes.len(), 3);
+    }
+}

@@ -123,6 +123,10 @@ struct World {
     shares_cpu: bool,
     processes: BTreeMap<WorkerKey, Process>,
     crashes: usize,
+    /// The workers in which every call raises.
+    sick: HashSet<WorkerKey>,
+    /// The calls that raise in every worker.
+    bad_inputs: HashSet<u64>,
     /// What each admitted call or attempt does.
     work: BTreeMap<u64, Work>,
     /// When the function of each one has begun.
@@ -162,6 +166,8 @@ impl World {
             shares_cpu: false,
             processes: BTreeMap::new(),
             crashes: 0,
+            sick: HashSet::new(),
+            bad_inputs: HashSet::new(),
             work: BTreeMap::new(),
             begun: BTreeMap::new(),
             calls: BTreeMap::new(),
@@ -310,7 +316,8 @@ impl World {
                 .running
                 .values()
                 .any(|it| it.ticket.group_max == Some(0));
-            if is_dying || is_taken || worker.running.len() >= worker.slots {
+            let may_be_ejected = !worker.streaks.is_empty();
+            if is_dying || is_taken || may_be_ejected || worker.running.len() >= worker.slots {
                 continue;
             }
             let has_sync = worker

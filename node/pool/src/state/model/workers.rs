@@ -162,7 +162,7 @@ impl World {
         let ran = self.begun.get(&key).map(|begun| self.now - *begun);
         let result = worker_proto::Result {
             sequence: key,
-            success: !not_begun,
+            success: !not_begun && !self.raises(worker, key),
             not_begun,
             execution_time_us: ran.unwrap_or_default().as_micros() as u64,
             ..Default::default()
@@ -171,6 +171,10 @@ impl World {
         self.after(LATENCY + lag, move |world| {
             world.state.handle_results(worker, vec![result], world.now)
         });
+    }
+
+    fn raises(&self, worker: WorkerKey, key: u64) -> bool {
+        self.sick.contains(&worker) || self.bad_inputs.contains(&key)
     }
 
     /// How many calls compete for the CPU of a worker.
@@ -207,7 +211,10 @@ impl World {
                 "a call runs twice"
             );
             self.check_exclusive(key);
-            let duration = self.work[&key].duration * self.computing(worker).max(1);
+            let duration = match self.raises(worker, key) {
+                true => LATENCY,
+                false => self.work[&key].duration * self.computing(worker).max(1),
+            };
             self.after(duration, move |world| world.finish(worker, key));
         }
     }

@@ -4,6 +4,7 @@ mod chains;
 mod circuits;
 mod ends;
 mod jobs;
+mod outliers;
 mod settings;
 mod slot_waits;
 mod waiting;

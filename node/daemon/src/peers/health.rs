@@ -1,0 +1,27 @@
+//! Summarizes how a pool's tools and workers fare on the other nodes.
+
+use snakepit_pool::Elsewhere;
+
+use super::{Peers, provides_tool};
+
+impl Peers {
+    /// How a tool fares in a pool. Only nodes for which `takes_work` holds count as having workers.
+    pub fn elsewhere(&self, name: &str, tool: &str, takes_work: impl Fn(u64) -> bool) -> Elsewhere {
+        let mut sum = Elsewhere::default();
+        self.read_pools(|node, load, pool| {
+            if pool.name == name && provides_tool(pool, tool) {
+                let health = pool.health.iter().find(|it| it.tool == tool);
+                let has_worker = load.is_ready()
+                    && takes_work(node)
+                    && !pool.workers.is_empty()
+                    && pool.circuits_open.iter().all(|open| open != tool)
+                    && health.is_none_or(|it| !it.is_failing);
+                sum.successes += health.map_or(0, |it| it.successes);
+                sum.has_worker |= has_worker;
+                sum.has_free_slot |= has_worker && pool.free > 0;
+            }
+            None::<()>
+        });
+        sum
+    }
+}

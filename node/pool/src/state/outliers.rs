@@ -1,0 +1,215 @@
+//! Outlier detection: keeps a tool's work away from a worker in which it keeps raising.
+//!
+//! Such a worker fails quickly, so it is always free and would get almost everything. But exceptions may also come from bad
+//! inputs or a broken tool. So a *failing* worker is *ejected* only in favour of one that isn't failing, on any node, and
+//! at first only while that one has a free slot. Work waits for a busy one once successes there have confirmed the
+//! difference. An ejected worker gets occasional probes, and its first success clears it. It is never killed.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::{Duration, Instant};
+
+use snakepit_proto::peer::ToolHealth;
+use snakepit_proto::tools::ANY_TOOL;
+use snakepit_proto::worker as worker_proto;
+
+use crate::call::{CallResult, Elsewhere};
+use crate::connection::WorkerKey;
+use crate::state::worker::Streak;
+use crate::state::{State, Ticket, Worker};
+
+/// A worker is failing after this many consecutive exceptions of a tool, and confirmed as such after as many that each
+/// followed a success elsewhere.
+const EXCEPTIONS_MIN: u32 = 5;
+/// The successes elsewhere between two probes, so that an ejected worker gets one call in twenty.
+const PROBE_SUCCESSES: u64 = 19;
+/// The longest time between two probes, in case the other workers don't take the work.
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(300);
+
+impl Streak {
+    fn is_probe_due(&self, now: Instant) -> bool {
+        let (successes, time) = self.last_call;
+        self.successes >= successes + PROBE_SUCCESSES || now >= time + PROBE_INTERVAL_MAX
+    }
+}
+
+impl Worker {
+    fn failing_streak(&self, tool: &str) -> Option<&Streak> {
+        let streak = self.streaks.get(tool);
+        streak.filter(|streak| streak.exceptions >= EXCEPTIONS_MIN)
+    }
+}
+
+/// Whether a tool has workers in which it isn't failing.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Alternatives<'a> {
+    tool: &'a str,
+    exist: bool,
+    have_free_slot: bool,
+}
+
+impl Alternatives<'_> {
+    /// Whether they get the work instead of this worker.
+    pub(super) fn eject(&self, worker: &Worker, now: Instant) -> bool {
+        self.exist
+            && worker.failing_streak(self.tool).is_some_and(|streak| {
+                let is_confirmed = streak.confirmations >= EXCEPTIONS_MIN;
+                (self.have_free_slot || is_confirmed) && !streak.is_probe_due(now)
+            })
+    }
+}
+
+impl Ticket {
+    /// Whether it can still go to another node.
+    pub(super) fn may_leave(&self) -> bool {
+        self.is_job() || self.call.refuse_if_busy || (self.call.may_move && !self.is_stream())
+    }
+}
+
+impl State {
+    /// All names that a wildcard adapter accepts count as one tool, because callers can invent any number.
+    fn tracked_name<'a>(&self, tool: &'a str) -> &'a str {
+        if self.offers(tool) { tool } else { ANY_TOOL }
+    }
+
+    fn has_streaks(&self) -> bool {
+        self.workers.iter().any(|worker| !worker.streaks.is_empty())
+    }
+
+    fn ready_for<'a>(&'a self, tool: &'a str) -> impl Iterator<Item = &'a Worker> {
+        self.ready().filter(move |worker| worker.offers(tool))
+    }
+
+    /// The alternatives among some workers of this node, and with `may_leave`, on other nodes.
+    pub(super) fn alternatives_among<'a, 'b>(
+        &self,
+        workers: impl Iterator<Item = &'b Worker>,
+        tool: &'a str,
+        may_leave: bool,
+    ) -> Alternatives<'a> {
+        if !self.has_streaks() {
+            return Alternatives::default();
+        }
+        let name = self.tracked_name(tool);
+        let elsewhere = self.elsewhere.get(name).filter(|_| may_leave);
+        let mut alternatives = Alternatives {
+            tool: name,
+            exist: elsewhere.is_some_and(|it| it.has_worker),
+            have_free_slot: elsewhere.is_some_and(|it| it.has_free_slot),
+        };
+        for worker in workers.filter(|worker| worker.failing_streak(name).is_none()) {
+            alternatives.exist = true;
+            alternatives.have_free_slot |= worker.free_for(tool) > 0;
+        }
+        alternatives
+    }
+
+    /// The alternatives in the whole cluster.
+    pub(super) fn alternatives<'a>(&self, tool: &'a str) -> Alternatives<'a> {
+        self.alternatives_among(self.ready_for(tool), tool, true)
+    }
+
+    /// The free slots for a tool in workers that aren't ejected. None if all are, in favour of other nodes.
+    pub(crate) fn usable_slots(&self, tool: &str, now: Instant) -> Option<usize> {
+        let alternatives = self.alternatives(tool);
+        let is_usable = |worker: &&Worker| !alternatives.eject(worker, now);
+        let has_any = !alternatives.exist || self.ready_for(tool).any(|it| is_usable(&it));
+        let usable = self.regular().filter(is_usable);
+        has_any.then(|| usable.map(|worker| worker.free_for(tool)).sum())
+    }
+
+    /// A worker gets a call. If it is ejected, this is its probe.
+    pub(super) fn record_call(&mut self, index: usize, tool: &str, now: Instant) {
+        if !self.workers[index].streaks.is_empty() {
+            let tool = self.tracked_name(tool);
+            if let Some(streak) = self.workers[index].streaks.get_mut(tool) {
+                streak.last_call = (streak.successes, now);
+            }
+        }
+    }
+
+    /// A tool has returned or raised in a worker.
+    pub(super) fn record_outcome(
+        &mut self,
+        key: WorkerKey,
+        tool: &str,
+        result: &worker_proto::Result,
+        now: Instant,
+    ) {
+        let tool = self.tracked_name(tool);
+        if result.success {
+            if let Some(tool) = self.tools.get_mut(tool) {
+                tool.successes += 1;
+            }
+            for worker in self.workers.iter_mut().filter(|it| !it.streaks.is_empty()) {
+                if worker.key() == key {
+                    worker.streaks.remove(tool);
+                } else if let Some(streak) = worker.streaks.get_mut(tool) {
+                    streak.successes += 1;
+                }
+            }
+        } else if let Some(worker) = self
+            .worker_mut(key)
+            .filter(|_| may_be_workers_fault(result))
+        {
+            let streak = worker.streaks.entry(tool.to_owned()).or_insert(Streak {
+                exceptions: 0,
+                confirmations: 0,
+                successes: 0,
+                successes_at_exception: 0,
+                last_call: (0, now),
+            });
+            let is_confirmed = streak.successes > streak.successes_at_exception;
+            streak.successes_at_exception = streak.successes;
+            streak.exceptions = streak.exceptions.saturating_add(1);
+            streak.confirmations = streak.confirmations.saturating_add(is_confirmed.into());
+        }
+    }
+
+    /// The tools whose last call has raised in some worker.
+    pub(crate) fn raising_tools(&self) -> BTreeSet<String> {
+        let tools = self.workers.iter().flat_map(|it| it.streaks.keys());
+        tools.cloned().collect()
+    }
+
+    /// Learn how the [raising tools](Self::raising_tools) fare on other nodes.
+    pub(crate) fn observe(&mut self, elsewhere: HashMap<String, Elsewhere>, now: Instant) {
+        for (tool, streak) in self.workers.iter_mut().flat_map(|it| &mut it.streaks) {
+            if let (Some(old), Some(new)) = (self.elsewhere.get(tool), elsewhere.get(tool)) {
+                streak.successes += new.successes.saturating_sub(old.successes);
+            }
+        }
+        if !std::mem::replace(&mut self.elsewhere, elsewhere).is_empty() {
+            self.dispatch_waiting(now);
+        }
+    }
+
+    /// What other nodes need for [`Self::observe`].
+    pub(crate) fn tool_health(&self) -> impl Iterator<Item = ToolHealth> {
+        self.tools.iter().filter_map(|(name, tool)| {
+            let is_failing = |worker: &Worker| worker.failing_streak(name).is_some();
+            let is_failing = self.ready().any(is_failing) && self.ready_for(name).all(is_failing);
+            (is_failing || tool.successes > 0).then(|| ToolHealth {
+                tool: name.clone(),
+                successes: tool.successes,
+                is_failing,
+            })
+        })
+    }
+
+    /// The tools that keep raising in a worker although they succeed in others, sorted.
+    pub(crate) fn failing_tools(&self, worker: &Worker) -> Vec<String> {
+        let is_outlier = |tool: &&String| {
+            let streak = worker.failing_streak(tool);
+            streak.is_some_and(|it| it.successes > 0) && self.alternatives(tool).exist
+        };
+        worker.streaks.keys().filter(is_outlier).cloned().collect()
+    }
+}
+
+/// Suspensions, blocked workflows, conflicts and rejected arguments would be the same in any worker.
+fn may_be_workers_fault(result: &worker_proto::Result) -> bool {
+    let error = result.error.as_ref();
+    CallResult::of_answer(result) == CallResult::Raised
+        && !result.outdated
+        && error.is_none_or(|error| error.suspension.is_none() && !error.rejects_arguments())
+}

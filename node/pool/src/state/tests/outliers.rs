@@ -1,0 +1,77 @@
+//! Workers in which a tool keeps raising, while its other workers are on other nodes.
+
+use super::*;
+use crate::call::Elsewhere;
+
+impl Bench {
+    fn raise(&mut self, times: usize, error: &ToolError) {
+        for _ in 0..times {
+            // It can't move, so it runs even in an ejected worker.
+            let (key, _answer, _) = self.admit(call("echo"), Affinity::Hint);
+            assert_eq!(self.next_calls(1), Some(vec![key]));
+            let result = worker_proto::Result {
+                sequence: key,
+                error: Some(error.clone()),
+                ..Default::default()
+            };
+            self.update(|state, now| state.handle_results(1, vec![result], now));
+        }
+    }
+
+    fn observe(&mut self, successes: u64, has_worker: bool, has_free_slot: bool) {
+        let elsewhere = Elsewhere {
+            successes,
+            has_worker,
+            has_free_slot,
+        };
+        let tools = self.state.raising_tools().into_iter();
+        let reports = tools.map(|tool| (tool, elsewhere)).collect();
+        self.update(|state, now| state.observe(reports, now));
+    }
+
+    /// Whether the node asks for calls and jobs of the tool.
+    fn is_serving(&self) -> bool {
+        let load = self.state.load(1, false, "echo", self.now).unwrap();
+        assert_eq!(load.circuit_open, self.state.job_tools(self.now).is_empty());
+        !load.circuit_open
+    }
+}
+
+#[test]
+fn a_failing_node_leaves_its_work_to_healthy_ones_except_for_probes() {
+    let mut bench = Bench::new(1, 8, 8);
+    bench.raise(5, &ToolError::default());
+    assert!(bench.state.tool_health().all(|it| it.is_failing));
+    bench.observe(100, false, false);
+    assert!(bench.is_serving(), "the tool raises everywhere");
+    bench.observe(100, true, false);
+    assert!(bench.is_serving(), "the inputs may have been bad");
+    bench.observe(100, true, true);
+    assert!(!bench.is_serving());
+    for successes in 101..=105 {
+        bench.observe(successes, true, false);
+        bench.raise(1, &ToolError::default());
+    }
+    let ((probe, _first), _second) = (bench.call(), bench.call());
+    bench.observe(123, true, false);
+    assert!(!bench.is_serving(), "work waits for the healthy workers");
+    assert_eq!(bench.next_calls(1), None);
+    bench.observe(124, true, false);
+    assert_eq!(bench.next_calls(1), Some(vec![probe]));
+    assert!(!bench.is_serving(), "one probe at a time");
+    bench.now += Duration::from_secs(300);
+    assert!(bench.is_serving(), "the others don't take the work");
+    bench.send_result(1, probe, 50_000, None);
+    assert!(bench.state.raising_tools().is_empty());
+}
+
+#[test]
+fn suspensions_and_rejected_arguments_are_not_a_workers_fault() {
+    let mut bench = Bench::new(1, 8, 8);
+    let (mut rejected, mut postponed) = <(ToolError, ToolError)>::default();
+    rejected.details.insert("stage".into(), "arguments".into());
+    postponed.postpone = true;
+    bench.raise(5, &rejected);
+    bench.raise(5, &postponed);
+    assert!(bench.state.raising_tools().is_empty());
+}

@@ -50,6 +50,14 @@ impl Pools {
         state.ready().map(worker).collect()
     }
 
+    /// How many workers of a pool are ready, and how many more are expected.
+    pub fn ready_and_loading(&self, pool: &str) -> (usize, usize) {
+        self.find(pool).map_or((0, 0), |pool| {
+            let state = pool.state();
+            (state.ready().count(), state.loading())
+        })
+    }
+
     /// Whether the pool has a worker with this id that is not draining.
     pub fn has_worker(&self, pool: &str, id: &str) -> bool {
         let is_alive = |worker: &Worker| worker.id == id && !worker.draining;
@@ -209,6 +217,7 @@ impl Pools {
                 circuits_open: state.open_circuits(now).cloned().collect(),
                 offer: pool.offer,
                 journal: state.settings.journal.name().to_owned(),
+                loading: count(state.loading()),
                 health: state.tool_health().collect(),
                 ..Default::default()
             };

@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 use self::journal::CallJournal;
 use self::prefetch::Prefetcher;
 pub(crate) use self::response::{on_stream_end, strip_return_value};
-use crate::peers::Peers;
+use crate::peers::{Peers, REPORT_AGE_MAX};
 use crate::replica::Replica;
 use crate::tasks;
 use crate::tools::Catalog;
@@ -75,7 +75,8 @@ impl Dispatcher {
     /// those calls then run them elsewhere.
     async fn run_balancer(self: Arc<Self>) {
         loop {
-            self.peers.wait_for_poll().await;
+            // Without peers there are no polls, but the pools must still forget the last one.
+            let _ = tokio::time::timeout(REPORT_AGE_MAX, self.peers.wait_for_poll()).await;
             self.pools.observe(|pool, tool| {
                 // A node whose jobs are paused would leave them waiting.
                 let pauses = self.replica.state.rows().pauses().unwrap_or_default();

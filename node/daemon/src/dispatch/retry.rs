@@ -10,6 +10,7 @@ use snakepit_pool::{CallError, CallErrorKind, CallResult, Load, PoolSettings, To
 
 use super::Dispatcher;
 use crate::failure::{ErrorKind, Failure, error_kind, maybe_done, status_after_lost_attempt};
+use crate::peers::REPORT_AGE_MAX;
 use crate::tools::placement::{History, Placement, Target, place};
 
 /// The fraction of a backoff delay that is random.
@@ -19,6 +20,8 @@ const REROUTES_MAX: u32 = 2;
 /// How many times one call may rebind its session. Information about remote workers can be stale, so the new worker may
 /// be gone too.
 const REBINDS_MAX: u32 = 3;
+/// How often a call that was lost twice checks whether another worker has loaded.
+const SPARE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Whether and how a failed call can be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +77,7 @@ impl Dispatcher {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let mut history = History::default();
+        let (mut history, mut remote_losses) = (History::default(), Vec::new());
         let (mut reroutes, mut rebinds, mut first_bounce) = (0, 0, None);
         loop {
             let target = match first_target.take() {
@@ -124,7 +127,9 @@ impl Dispatcher {
                     if call.is_idempotent()
                         || (was_idempotent != Some(false) && self.catalog.is_idempotent(call)) =>
                 {
-                    if !self.wait_before_retry(call, &target, *attempts).await {
+                    remote_losses.extend(target.node.map(|_| Instant::now()));
+                    let wait = self.wait_before_retry(call, &target, *attempts, &remote_losses);
+                    if !Box::pin(wait).await {
                         return Err(failure);
                     }
                     *attempts += 1;
@@ -155,20 +160,52 @@ impl Dispatcher {
     }
 
     /// Sleeps before the next attempt. Returns false if the call is out of attempts or time.
-    async fn wait_before_retry(&self, call: &ToolCall, target: &Target, attempts: u32) -> bool {
+    async fn wait_before_retry(
+        &self,
+        call: &ToolCall,
+        target: &Target,
+        attempts: u32,
+        remote_losses: &[Instant],
+    ) -> bool {
         let settings = self.pool_settings_for(call, target);
         let backoff = backoff(&settings, attempts);
         let (pool, tool) = (&settings.name, call.tool());
         let (id, correlation_id) = (&call.call_id, &call.correlation_id);
         let reason = CallResult::Lost.as_str();
-        if attempts > settings.retries_max || !call.has_time_for(backoff) {
-            events::retry_exhausted(pool, attempts, tool, id, reason, correlation_id);
-            return false;
+        if attempts <= settings.retries_max && call.has_time_for(backoff) {
+            tracing::info!(call_id = id, tool, attempts, "retrying a lost call");
+            events::retry_attempt(pool, attempts, backoff, tool, id, reason, correlation_id);
+            tokio::time::sleep(backoff).await;
+            if self
+                .wait_for_spare(call, &settings, attempts, remote_losses)
+                .await
+            {
+                self.pools.count_retry(pool);
+                return true;
+            }
         }
-        tracing::info!(call_id = id, tool, attempts, "retrying a lost call");
-        events::retry_attempt(pool, attempts, backoff, tool, id, reason, correlation_id);
-        self.pools.count_retry(pool);
-        tokio::time::sleep(backoff).await;
+        events::retry_exhausted(pool, attempts, tool, id, reason, correlation_id);
+        false
+    }
+
+    /// Waits until the pool could afford another crash. Returns false if the call runs out of time.
+    async fn wait_for_spare(
+        &self,
+        call: &ToolCall,
+        settings: &PoolSettings,
+        losses: u32,
+        remote_losses: &[Instant],
+    ) -> bool {
+        let default_deadline = || Instant::now() + Duration::from_millis(settings.call_timeout_ms);
+        let deadline = call.deadline.unwrap_or_else(default_deadline);
+        let is_recent = |time: &&Instant| time.elapsed() < REPORT_AGE_MAX;
+        let unreported = || remote_losses.iter().filter(is_recent).count();
+        while (self.catalog).would_take_last_worker(call.tool(), &call.pool, losses, unreported()) {
+            if Instant::now() + SPARE_CHECK_INTERVAL >= deadline {
+                return false;
+            }
+            tokio::time::sleep(SPARE_CHECK_INTERVAL).await;
+        }
         true
     }
 

@@ -24,4 +24,11 @@ impl Peers {
         });
         sum
     }
+
+    /// For each node with a pool: how many of its workers are ready, and how many more are expected.
+    pub fn ready_and_loading(&self, name: &str) -> Vec<(usize, usize)> {
+        self.read_pools(|_, _, pool| {
+            (pool.name == name).then_some((pool.workers.len(), pool.loading as usize))
+        })
+    }
 }

@@ -48,6 +48,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout for capacity polls and call state requests. A node that misses a poll only gets calls from sessions that
 /// are bound to its workers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// After this long, a node's report reflects what has happened there, or it is gone.
+pub(crate) const REPORT_AGE_MAX: Duration = POLL_INTERVAL.saturating_add(RESPONSE_TIMEOUT);
 /// For this long, a node that doesn't report is assumed to be busy rather than down.
 const UNRESPONSIVE_GRACE: Duration = Duration::from_secs(5);
 

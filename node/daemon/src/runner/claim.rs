@@ -165,7 +165,10 @@ impl JobExecutor {
         let Some(rules) = self.job_rules(job) else {
             return Ok(Start::Skip);
         };
-        if self.needs_other_version(job).await {
+        // The backoff of a lost job outlasts the reports from before its crash.
+        let would_empty_pool =
+            (self.catalog).would_take_last_worker(&row.tool, &job.pool, row.losses, 0);
+        if would_empty_pool || self.needs_other_version(job).await {
             return Ok(Start::Skip);
         }
         let next_ms = match row.cron.as_str() {

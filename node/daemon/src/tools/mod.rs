@@ -3,6 +3,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `catalog` | Looks up a tool in the pools of all nodes, and waits for pools that are starting |
+//! | `last_worker` | Keeps work that crashes workers away from the last ready one |
 //! | `placement` | Picks the node and the worker for a call |
 //! | `jobs` | Checks submits against their tools, and explains why a job isn't starting |
 //! | `cluster_pools` | Runs the pools that the settings and the cluster define |
@@ -14,6 +15,7 @@ mod catalog;
 mod cluster_pools;
 mod job_check;
 mod jobs;
+mod last_worker;
 pub(crate) mod placement;
 mod releases;
 mod schedules;

@@ -204,6 +204,14 @@ impl State {
         self.regular().filter(|worker| worker.is_ready())
     }
 
+    /// How many workers are missing, unless new ones are unlikely to start.
+    pub(crate) fn loading(&self) -> usize {
+        match self.start_failure {
+            None => self.settings.size.saturating_sub(self.ready().count()),
+            Some(_) => 0,
+        }
+    }
+
     pub(crate) fn offers(&self, tool: &str) -> bool {
         self.tools.contains_key(tool)
     }

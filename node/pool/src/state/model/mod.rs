@@ -305,6 +305,9 @@ impl World {
 
     /// No call waits in the pool while a worker could start it.
     fn check_no_slot_is_idle(&self) {
+        if self.state.free() == 0 {
+            return;
+        }
         let mut waiting = TOOLS.to_vec();
         waiting.retain(|tool| {
             let mut tickets = self.state.waiting.iter();

@@ -40,8 +40,9 @@ impl Pool {
             Ok(_) | Err(CallError::NoneFree { .. }) => {}
             Err(error) => {
                 self.meters.refused.increment();
-                if let CallError::QueueFull { queued, .. } = error {
-                    events::pool_saturated(&self.name, *queued, &tool, &correlation_id);
+                if let CallError::QueueFull { .. } | CallError::QueueBytesFull { .. } = error {
+                    let queued = self.state().queued();
+                    events::pool_saturated(&self.name, queued, &tool, &correlation_id);
                 }
             }
         }

@@ -72,6 +72,18 @@ pub enum CallError {
         /// The number of waiting calls.
         queued: usize,
     },
+    /// The pool's queue has no room for a call of this size.
+    #[error(
+        "the queue of pool {pool} is full, it holds {queued_bytes} bytes and the call has {bytes}; hint: retry later, use another node, or raise queue_bytes_max"
+    )]
+    QueueBytesFull {
+        /// The pool.
+        pool: String,
+        /// The size of the waiting calls.
+        queued_bytes: usize,
+        /// The size of the call.
+        bytes: usize,
+    },
     /// No worker was free in time. The call will not run.
     #[error(
         "no worker of pool {pool} was free within {} ms; hint: the call did not run, retry; add workers if this happens often",
@@ -237,6 +249,7 @@ impl CallError {
             } => CallErrorKind::Deadline,
             Self::TooLarge { .. } => CallErrorKind::Invalid,
             Self::QueueFull { .. }
+            | Self::QueueBytesFull { .. }
             | Self::QueueTimeout { .. }
             | Self::StillStarting { .. }
             | Self::BehindClosedStream { .. }
@@ -255,6 +268,7 @@ impl CallError {
         match self {
             Self::TooLarge { .. } => Some("message_bytes_max"),
             Self::QueueFull { .. } => Some("queue_max"),
+            Self::QueueBytesFull { .. } => Some("queue_bytes_max"),
             _ if self.kind() == CallErrorKind::Deadline => None,
             Self::QueueTimeout { .. }
             | Self::StillStarting { .. }

@@ -71,6 +71,7 @@ pub use offer::OfferEndpoint;
 pub use pool::standby::{Standby, StartFailure, Supply};
 pub use pools::Pools;
 pub use reads::Reads;
+pub use selection::WaitPermit;
 pub use settings::{Affinity, Concurrency, Journal, PoolSettings, STOP_GRACE_DEFAULT, Start};
 pub use settings_struct::out_of_range;
 #[cfg(feature = "model")]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use prost::Message as _;
 use snakepit_proto::tools::ANY_TOOL;
 use tokio::sync::SemaphorePermit;
 
@@ -12,6 +13,22 @@ use crate::catalog::StartingPool;
 use crate::error::{CallError, shorten};
 use crate::pool::Pool;
 use crate::pools::{EARLY_CALLS_MAX, Pools};
+
+/// Counts a call that waits for the tools of a starting pool, until it is dropped.
+pub struct WaitPermit<'a> {
+    _count: SemaphorePermit<'a>,
+    /// None if the pool runs only on other nodes.
+    pool: Option<Arc<Pool>>,
+    bytes: usize,
+}
+
+impl Drop for WaitPermit<'_> {
+    fn drop(&mut self) {
+        if let Some(pool) = &self.pool {
+            pool.state().queued_bytes -= self.bytes;
+        }
+    }
+}
 
 impl Pools {
     /// The pool with this name; empty: all pools.
@@ -59,11 +76,22 @@ impl Pools {
         starting.ok_or_else(|| self.no_tool_error(call))
     }
 
-    /// Count a call that waits for the tools of a starting pool, until the permit is dropped.
-    pub fn permit_to_wait(&self, pool: &str) -> Result<SemaphorePermit<'_>, CallError> {
-        self.inner.early_calls.try_acquire().map_err(|_| {
+    /// Let a call of this size wait for the tools of a starting pool.
+    pub fn permit_to_wait(&self, pool: &str, bytes: usize) -> Result<WaitPermit<'_>, CallError> {
+        let _count = self.inner.early_calls.try_acquire().map_err(|_| {
             let (pool, queued) = (pool.to_owned(), EARLY_CALLS_MAX);
             CallError::QueueFull { pool, queued }
+        })?;
+        let pool = self.find(pool);
+        if let Some(pool) = &pool {
+            let mut state = pool.state();
+            state.check_queue_bytes(bytes)?;
+            state.queued_bytes += bytes;
+        }
+        Ok(WaitPermit {
+            _count,
+            pool,
+            bytes,
         })
     }
 
@@ -99,7 +127,7 @@ impl Pools {
         call: &ToolCall,
         mut starting: Arc<Pool>,
     ) -> Result<Arc<Pool>, CallError> {
-        let _permit = self.permit_to_wait(&starting.name)?;
+        let _permit = self.permit_to_wait(&starting.name, call.request.encoded_len())?;
         let began_at = Instant::now();
         let mut changes = self.inner.shared.changed.subscribe();
         // The pool may have become ready before this subscription.

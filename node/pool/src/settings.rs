@@ -288,6 +288,8 @@ pool_settings! {
         slots_for_calls: Defaulted<1> = Defaulted::default(), 0..=1_000_000;
         /// Maximum number of queued calls.
         queue_max: usize = 1_000, 0..=1_000_000;
+        /// Maximum total size of the queued calls on each node; 0 disables this limit.
+        queue_bytes_max: u64 = 0, 0..=1 << 50;
         /// How long a call may wait in the queue for a worker.
         queue_timeout_ms: u64 = 10_000, 1..=DAY_MS;
         /// Default timeout for calls without a deadline, including time spent in the queue.

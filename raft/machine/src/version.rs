@@ -19,13 +19,14 @@
 //! | 13 | Workflows: journals, waits on sets, questions, and stops that wake; jobs can start in the entry of their submit |
 //! | 14 | A retry can cut a journal; a question can exclude its submitter |
 //! | 15 | The grace period after an outage can be capped, and no longer counts as a use |
+//! | 16 | No decision changes; all nodes know the pool setting `queue_bytes_max` |
 
 use std::ops::RangeInclusive;
 
 use crate::Limits;
 
 /// The versions that this build supports.
-pub const VERSIONS: RangeInclusive<u32> = 1..=15;
+pub const VERSIONS: RangeInclusive<u32> = 1..=16;
 
 /// The first version with commits and with variables of type [`ANY`](crate::types::ANY).
 pub const COMMITS_SINCE: u32 = 4;
@@ -68,6 +69,9 @@ pub const VALUE_DIGESTS_SINCE: u32 = 10;
 
 /// The first version whose nodes all know the pool setting `schedules`. No decision depends on this.
 pub const SCHEDULES_SINCE: u32 = 15;
+
+/// The first version whose nodes all know the pool setting `queue_bytes_max`. No decision depends on this.
+pub const QUEUE_BYTES_SINCE: u32 = 16;
 
 /// The first version with releases.
 pub const RELEASES_SINCE: u32 = 11;

@@ -270,6 +270,7 @@ fn classify_retry(failure: &Failure) -> RetryDecision {
         Failure::Call(
             CallError::CircuitOpen { .. }
             | CallError::QueueFull { .. }
+            | CallError::QueueBytesFull { .. }
             | CallError::NoWorkers { .. },
         ) => RetryDecision::Elsewhere,
         Failure::Remote(status) => match (error_kind(status), maybe_done(status)) {

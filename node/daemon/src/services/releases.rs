@@ -11,7 +11,7 @@ use snakepit_release::Runtime;
 use super::serve::service;
 use crate::failure::Failure;
 use crate::services::{Reply, Scope};
-use crate::tools::{check_definition, interpreter, prepare_schedules};
+use crate::tools::{check_definition, interpreter, prepare_settings};
 
 service! {
     impl releases_server::Releases {}
@@ -86,7 +86,7 @@ pub(super) async fn stage(
 ) -> Reply<StageReleaseResponse> {
     let release = request.release.unwrap_or_default();
     let (pool, definition_json) = check_definition(&request.pool, &release.definition_json)?;
-    prepare_schedules(&scope.node.replica, &pool).await?;
+    prepare_settings(&scope.node.replica, &pool).await?;
     let body = Body::StageRelease(StageRelease {
         pool: request.pool,
         rollout: release.rollout,

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use prost::Message as _;
 use snakepit_machine::{PoolRow, Rate};
 use snakepit_pool::{Journal, KnownTool, Provider, StartingPool, ToolCall};
 use snakepit_proto::bridge::ToolSpec;
@@ -168,6 +169,17 @@ impl Catalog {
         pool: &str,
         deadline: Option<Instant>,
     ) -> Result<(), Failure> {
+        self.wait_with_arguments(tool, pool, deadline, || 0).await
+    }
+
+    /// `bytes` returns the size of what is kept in memory meanwhile.
+    async fn wait_with_arguments(
+        &self,
+        tool: &str,
+        pool: &str,
+        deadline: Option<Instant>,
+        bytes: impl Fn() -> usize,
+    ) -> Result<(), Failure> {
         let started_at = Instant::now();
         let mut permit = None;
         while !self.has_tool(tool, pool) {
@@ -182,7 +194,7 @@ impl Catalog {
                     return Err(self.pools.start_error(starting, waited, !has_time).into());
                 }
                 Some(starting) if permit.is_none() => {
-                    permit = Some(self.pools.permit_to_wait(&starting.name)?);
+                    permit = Some(self.pools.permit_to_wait(&starting.name, bytes())?);
                 }
                 Some(_) => {}
             }
@@ -193,7 +205,8 @@ impl Catalog {
 
     /// [`Self::wait_for_tool`] with the tool, the pool and the deadline of a call.
     pub(crate) async fn wait_for_called_tool(&self, call: &ToolCall) -> Result<(), Failure> {
-        self.wait_for_tool(call.tool(), &call.pool, call.deadline)
+        let bytes = || call.request.encoded_len();
+        self.wait_with_arguments(call.tool(), &call.pool, call.deadline, bytes)
             .await
     }
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use snakepit_config::parse_pool;
 use snakepit_machine::{
-    Answer, Body, JobRows as _, PoolRow, PutPool, ReleasesRow, RowsExt as _, json,
+    Answer, Body, JobRows as _, PoolRow, Principal, PutPool, QUEUE_BYTES_SINCE, ReleasesRow,
+    RowsExt as _, json,
 };
 use snakepit_pool::{Control, PoolSettings, Pools, labels};
 use snakepit_proto::cluster;
@@ -67,6 +68,20 @@ pub(crate) fn check_definition(
         .map_err(|problem| Failure::Invalid(format!("pool {name}: {problem}")))?;
     let normalized = normalize(definition, &pool)?;
     Ok((pool, normalized))
+}
+
+/// Must precede a change of a pool's settings. Fails if a member is too old for them, and would therefore drop the pool.
+pub(crate) async fn prepare_settings(
+    replica: &Replica,
+    pool: &PoolSettings,
+) -> Result<(), Failure> {
+    if pool.queue_bytes_max > 0 {
+        let context = replica.internal_context(&Principal::default())?;
+        replica
+            .check_supports(&context, "pools with queue_bytes_max", QUEUE_BYTES_SINCE)
+            .await?;
+    }
+    prepare_schedules(replica, pool).await
 }
 
 /// Defines and controls the pools of this node.
@@ -167,7 +182,7 @@ impl ClusterPools {
     ) -> Result<(u64, cluster::PutPoolResponse), Failure> {
         let (pool, definition_json) = check_definition(&request.name, &request.definition_json)?;
         self.check_matches_release(&pool).await?;
-        prepare_schedules(&self.replica, &pool).await?;
+        prepare_settings(&self.replica, &pool).await?;
         let body = Body::PutPool(PutPool {
             definition_json,
             name: pool.name,
@@ -275,17 +290,20 @@ impl ClusterPools {
 }
 
 /// Removes whitespace and sorts the keys. Also spells out an inferred `concurrency`, because nodes of release 0.3 won't
-/// run the pool without it, and drops an empty `schedules`, which those of 0.7 reject.
+/// run the pool without it, and drops an empty `schedules` and a `queue_bytes_max` of 0, which earlier releases reject.
 fn normalize(definition: &str, pool: &PoolSettings) -> Result<String, Failure> {
     let mut value = json::read(definition)
         .map_err(|error| Failure::Invalid(format!("the definition is not JSON: {error}")))?;
     if pool.slots > 1 {
         value["concurrency"] = pool.concurrency.name().into();
     }
-    if pool.schedules.is_empty()
-        && let Some(settings) = value.as_object_mut()
-    {
-        settings.remove("schedules");
+    if let Some(settings) = value.as_object_mut() {
+        if pool.schedules.is_empty() {
+            settings.remove("schedules");
+        }
+        if pool.queue_bytes_max == 0 {
+            settings.remove("queue_bytes_max");
+        }
     }
     Ok(value.to_string())
 }

@@ -24,7 +24,7 @@ impl Catalog {
 
 /// Creates the session of a pool's schedules, if it has any. Schedules never count from before their session's creation,
 /// so this must precede the change of the settings. Fails if a member is too old, or if an ordinary session has the id.
-pub(crate) async fn prepare_schedules(
+pub(super) async fn prepare_schedules(
     replica: &Replica,
     pool: &PoolSettings,
 ) -> Result<(), Failure> {

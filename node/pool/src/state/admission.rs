@@ -87,8 +87,21 @@ impl State {
         } else if queued >= self.settings.queue_max + self.slots_without_thread(ticket) {
             Err(CallError::QueueFull { pool, queued })
         } else {
-            Ok(())
+            self.check_queue_bytes(ticket.bytes)
         }
+    }
+
+    /// Whether a call of this size may wait.
+    pub(crate) fn check_queue_bytes(&self, bytes: usize) -> Result<(), CallError> {
+        let (queued_bytes, limit) = (self.queued_bytes, self.settings.queue_bytes_max);
+        if limit == 0 || (queued_bytes + bytes) as u64 <= limit {
+            return Ok(());
+        }
+        Err(CallError::QueueBytesFull {
+            pool: self.settings.name.clone(),
+            queued_bytes,
+            bytes,
+        })
     }
 
     /// The free slots that a call cannot use because its tool shares a single thread. The limits of the queue apply only to

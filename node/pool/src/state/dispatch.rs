@@ -30,6 +30,7 @@ impl State {
             self.patience = None;
         }
         self.waiting_jobs += usize::from(ticket.is_job());
+        self.queued_bytes += ticket.queued_bytes();
         match ticket.bound_to() {
             "" => self.waiting.insert(key, ticket),
             id => self
@@ -45,6 +46,7 @@ impl State {
         let bound = || self.bound.values_mut().find_map(|calls| calls.remove(&key));
         let ticket = self.waiting.remove(&key).or_else(bound)?;
         self.waiting_jobs -= usize::from(ticket.is_job());
+        self.queued_bytes -= ticket.queued_bytes();
         Some(ticket)
     }
 
@@ -55,6 +57,7 @@ impl State {
                 && self.workers[index].free() > 0
                 && let Some((key, ticket)) = calls.pop_first()
             {
+                self.queued_bytes -= ticket.queued_bytes();
                 self.assign(index, key, ticket, now);
             }
         }

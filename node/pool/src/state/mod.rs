@@ -109,6 +109,8 @@ pub(crate) struct State {
     waiting_jobs: usize,
     /// Calls that wait for the worker of their session, by its id.
     bound: HashMap<String, BTreeMap<CallKey, Ticket>>,
+    /// The size of the queued calls, including those that wait for the first worker. Jobs don't count.
+    pub(crate) queued_bytes: usize,
     /// Under overload: how long callers wait before they give up.
     patience: Option<Duration>,
     /// Jobs that take part of the pool's capacity without holding a slot.

@@ -138,6 +138,11 @@ impl Ticket {
         self.call.job.is_some()
     }
 
+    /// What it adds to the size of the queue.
+    pub(super) fn queued_bytes(&self) -> usize {
+        if self.is_job() { 0 } else { self.bytes }
+    }
+
     pub(super) fn may_wait_in_slot(&self) -> bool {
         self.job()
             .is_some_and(|job| job.description.may_wait_in_slot)

@@ -51,6 +51,7 @@ impl State {
         let bound = std::mem::take(&mut self.bound).into_values();
         self.waiting_jobs = 0;
         for ticket in bound.flat_map(BTreeMap::into_values).chain(waiting) {
+            self.queued_bytes -= ticket.queued_bytes();
             self.refuse(ticket, error.clone());
         }
     }
@@ -222,6 +223,7 @@ impl State {
     fn refuse_bound_calls(&mut self, id: &str) {
         let calls = self.bound.remove(id).unwrap_or_default();
         for ticket in calls.into_values() {
+            self.queued_bytes -= ticket.queued_bytes();
             self.refuse(ticket, self.bound_worker_gone(id));
         }
     }

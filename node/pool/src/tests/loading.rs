@@ -99,3 +99,18 @@ async fn shrinking_keeps_a_ready_worker_until_a_remaining_one_has_loaded() {
     assert_eq!(node.pools.workers().len(), 1);
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_that_wait_for_the_first_worker_count_towards_the_queues_bytes() {
+    let node = TestNode::start(|settings| {
+        (settings.adapter, settings.queue_bytes_max) = ("slow_model".into(), 1_000);
+        module(settings, "slow_model.py", SLOW_MODEL);
+        module(settings, "hold-0", "");
+    });
+    let first = node.pools.permit_to_wait("test", 990).unwrap();
+    let error = node.call("start_child", &[]).await.unwrap_err();
+    assert_eq!(error.limit(), Some("queue_bytes_max"), "{error}");
+    drop(first);
+    drop(node.pools.permit_to_wait("test", 990).unwrap());
+    node.stop().await;
+}

@@ -198,3 +198,29 @@ fn a_tool_with_a_single_thread_waits_in_the_pool_and_holds_up_no_other() {
     bench.join(2, hello);
     assert_eq!(bench.next_calls(2), Some(vec![calls[1]]));
 }
+
+#[test]
+fn the_queue_is_bounded_in_bytes() {
+    let mut bench = Bench::new(1, 1, 1);
+    bench.change_settings(|it| (it.queue_max, it.queue_bytes_max) = (100, 2_500));
+    let upload = |bench: &mut Bench, bytes, worker: &str| {
+        let mut call = call("echo");
+        call.request.session_id = "x".repeat(bytes);
+        call.worker = worker.into();
+        let (key, _, refusal) = bench.admit(call, Affinity::StrictQueue);
+        refusal.map_or(Ok(key), |error| Err((error.kind(), error.limit())))
+    };
+    let running = upload(&mut bench, 9_000, "").expect("it needs no queue");
+    let cancelled = upload(&mut bench, 1_000, "").unwrap();
+    upload(&mut bench, 1_000, "w1").unwrap();
+    let full = (crate::CallErrorKind::Exhausted, Some("queue_bytes_max"));
+    assert_eq!(upload(&mut bench, 1_000, ""), Err(full));
+    upload(&mut bench, 100, "").unwrap();
+    bench.cancel(cancelled);
+    upload(&mut bench, 1_000, "w1").unwrap();
+    bench.send_result(1, running, 50_000, None);
+    upload(&mut bench, 1_000, "").unwrap();
+    bench.remove_worker(1, false);
+    bench.update(|state, _| state.close());
+    assert_eq!(bench.state.queued_bytes, 0);
+}

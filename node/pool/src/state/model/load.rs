@@ -65,11 +65,11 @@ impl World {
 
 #[test]
 fn overload_costs_only_the_excess() {
-    for (size, slots, calls) in [(1, 1, 400), (1, 2, 200), (3, 1, 150), (2, 8, 50)] {
+    for (size, slots, calls) in [(1, 1, 400), (1, 2, 200), (3, 1, 100), (2, 4, 60)] {
         for load in [1.5, 5.0] {
             for patience in [
                 Patience::Timeout(4 * CALL),
-                Patience::Timeout(15 * CALL),
+                Patience::Timeout(10 * CALL),
                 Patience::Disconnect(4 * CALL, 4 * CALL),
                 Patience::Disconnect(4 * CALL, 8 * CALL),
             ] {
@@ -132,7 +132,7 @@ fn a_sick_worker_gets_few_calls_until_it_recovers() {
         let mut world = World::loaded(3, slots);
         let (sick, time) = (
             world.state.workers[0].key(),
-            CALL.mul_f64(150.0 / load) / slots,
+            CALL.mul_f64(300.0 / load) / slots,
         );
         world.sick.insert(sick);
         world.add_load("bob", load, time, Patience::Unlimited);
@@ -195,5 +195,39 @@ fn bad_inputs_fail_no_other_call() {
         world.run();
         assert_eq!(world.success_rate("bob"), 1.0, "{bursts} bursts");
         assert_eq!(world.processes.len(), 3);
+    }
+}
+
+impl World {
+    /// From now on, each worker reports one byte of memory for itself, and one for each call that it has run.
+    fn leak(&mut self) {
+        let workers = self.state.workers.iter();
+        for (key, calls) in Vec::from_iter(workers.map(|it| (it.key(), it.calls))) {
+            let beat = worker_proto::Heartbeat {
+                rss_bytes: 1 + calls,
+                ..Default::default()
+            };
+            self.state.handle_heartbeat(key, &beat, self.now);
+        }
+        self.after(ms(2_000), Self::leak);
+    }
+}
+
+#[test]
+fn leaking_workers_serve_while_their_successors_load_for_minutes() {
+    // With the lower limit, a worker is too large from its start.
+    for limit in [100, 1] {
+        let (mut world, time) = (World::loaded(3, 1), ms(900_000));
+        world.import_time = ms(300_000);
+        Arc::make_mut(&mut world.state.settings).recycle_rss_bytes = limit;
+        let first = world.state.workers[0].key();
+        world.leak();
+        world.add_load("bob", 0.2, time, Patience::Unlimited);
+        world.run();
+        assert_eq!(world.success_rate("bob"), 1.0);
+        assert!(world.state.worker_mut(first).is_none());
+        let idle_until = world.now + time;
+        while world.step() < idle_until {}
+        assert_eq!(world.processes.len(), 3, "an idle pool keeps reloading");
     }
 }

@@ -19,6 +19,7 @@ MODULES = {
     "flood": "a client beside a flood of requests",
     "growth": "disk, joins, restores and diffs with ten times the history, and calls beside uploads",
     "operations": "changes of members, a new node with data, backups and restores",
+    "overload": "the successful calls of a real model at up to five times its capacity, beside FastAPI",
     "deploy": "the time of a code-only deploy and of a rollback, on three nodes",
     "deploy_check": "the time and memory of a deploy's check of many open workflows",
     "round_trips": "the network round trips of a job; needs root",

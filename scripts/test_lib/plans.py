@@ -34,8 +34,8 @@ _SETUP = {
 # Tests of other suites that `soak` makes longer: a name, and the variable that sets its size.
 _LONGER = {
     "faults::crashes": ("SNAKEPIT_ROUNDS", 20),
-    "lost_files::trials": ("SNAKEPIT_ROUNDS", 6),
     "directions_are_blocked": ("SNAKEPIT_ROUNDS", 20),
+    "lost_files::trials": ("SNAKEPIT_ROUNDS", 6),
     "members::changes": ("SNAKEPIT_ROUNDS", 20),
     "mistakes::no_mistake": ("SNAKEPIT_ROUNDS", 40),
     "one_users_faults": ("SNAKEPIT_ROUNDS", 2000),

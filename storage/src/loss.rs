@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::{fmt, fs};
 
 use snakepit_machine::wording::without_hint;
-use snakepit_proto::files::file_error;
+use snakepit_proto::files::{file_error, sync_parent};
 
 use crate::identity::{DataDir, Identity, now_ms};
 use crate::log_store::{LogStore, StoppedLog, SyncMark};
@@ -116,8 +116,25 @@ pub fn check(dir: &Path) -> io::Result<()> {
     Err(io::Error::new(ErrorKind::InvalidData, message))
 }
 
-/// Let a node start with a directory again that was retired, or whose log has lost writes. Returns that loss. Take a
-/// [`DataLock`](crate::identity::DataLock) first.
+/// Like [`check`], but a directory that was [reinstated](reinstate) continues without what it has lost.
+///
+/// # Errors
+///
+/// Those of [`check`].
+pub fn check_before_start(dir: &Path) -> io::Result<()> {
+    let data = DataDir::new(dir);
+    let marker = data.reinstated();
+    if let Some(identity) = Identity::read(dir)?.filter(|_| marker.exists()) {
+        identity.check_not_diverged(dir)?;
+        accept_loss(&data, identity.node_id)?;
+        fs::remove_file(&marker).map_err(file_error("delete", &marker))?;
+        sync_parent(&marker)?;
+    }
+    check(dir)
+}
+
+/// Let a node start with a directory again that was retired, or whose log has lost writes. Returns that loss. The log stays as
+/// it is until the start, so a restore still sees the loss. Take a [`DataLock`](crate::identity::DataLock) first.
 ///
 /// # Errors
 ///
@@ -127,18 +144,28 @@ pub fn reinstate(dir: &Path, identity: &Identity) -> io::Result<Option<LogLoss>>
     let data = DataDir::new(dir);
     let loss = LogLoss::find(&data, || last_applied(&data).ok()?)?;
     if loss.is_some() {
-        accept_loss(&data, identity.node_id)?;
+        let marker = data.reinstated();
+        fs::write(&marker, "").map_err(file_error("write", &marker))?;
+        sync_parent(&marker)?;
     }
     Identity::retire(dir, "")?;
     Ok(loss)
 }
 
-/// Continue with the log as it was before its first gap, or else with a new one.
+/// Continue with the log as it was before its first gap, or else with a new one. The rest is kept under other names.
 fn accept_loss(data: &DataDir, node_id: u64) -> io::Result<()> {
     let (folder, applied) = (data.raft(), last_applied(data)?);
-    let prefix = IntactPrefix::read(&folder).and_then(IntactPrefix::drop_the_rest);
-    if prefix.and_then(|()| StoppedLog::open(data)).is_err() && folder.exists() {
-        let aside = folder.with_extension(format!("damaged-{}", now_ms()));
+    let extension = format!("damaged-{}", now_ms());
+    let opened = IntactPrefix::read(&folder).and_then(|prefix| {
+        prefix.copy_the_rest(&extension)?;
+        prefix.drop_the_rest()?;
+        StoppedLog::open(data)
+    });
+    if let Some(error) = opened.err().filter(|_| folder.exists()) {
+        if error.kind() != ErrorKind::InvalidData && has_manifest(&folder)? {
+            return Err(error);
+        }
+        let aside = folder.with_extension(extension);
         fs::rename(&folder, aside).map_err(file_error("rename", &folder))?;
     }
     let log = LogStore::open(data.root())?;

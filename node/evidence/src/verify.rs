@@ -72,7 +72,7 @@ pub struct NodeLog {
     pub base: u64,
     /// Hash of the last event that all nodes have.
     common_hash: Option<[u8; 32]>,
-    /// How a stopped node or its cluster has lost writes. Its events are verified anyway.
+    /// How the node or its cluster has lost writes. Its events are verified anyway.
     loss: Option<Error>,
     /// The first problem found. It has the kind `Unavailable` if the node did not respond.
     pub fault: Option<Error>,
@@ -175,7 +175,7 @@ pub async fn running_nodes(
 
 async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
     // Computing the digest takes long. The short status request finds out quickly whether the node is reachable.
-    client.with_timeout_at_most(PROBE_TIMEOUT).status().await?;
+    let status = client.with_timeout_at_most(PROBE_TIMEOUT).status().await?;
     let digest = client.digest(at_least_index).await?;
     let position = digest.position;
     Ok(NodeLog {
@@ -189,8 +189,17 @@ async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
             rows: digest.rows,
         },
         source: Some(LogSource::Cluster(client)),
+        loss: status.diverged_nodes.first().copied().map(diverged_node),
         ..Default::default()
     })
+}
+
+/// The error about a member with commits that the others have lost.
+pub fn diverged_node(node: u64) -> Error {
+    failed!("node {node} is out of service, because it has committed writes that the other nodes have lost").hint(format!(
+        "keep its data directory; to keep these writes and drop what the others have accepted since, stop all nodes and \
+         run `snakepit restore` with that directory alone; to give them up, run `snakepit cluster replace {node}`"
+    ))
 }
 
 /// A backup.
@@ -216,9 +225,10 @@ pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<NodeLog>> {
     let data_dirs = dirs.iter().filter(|dir| !is_backup(dir));
     let data_dirs = data_dirs.map(|dir| source::data_dirs(dir));
     // Equal events up to the shortest log don't show that all nodes have the same commits.
-    let conflict = StoppedNodes::open(&data_dirs.collect::<Result<Vec<_>>>()?.concat())
-        .ok()
-        .and_then(|nodes| nodes.check_commits().err());
+    let stopped = StoppedNodes::open(&data_dirs.collect::<Result<Vec<_>>>()?.concat());
+    let (conflict, removed) = stopped
+        .map(|nodes| (nodes.check_commits().err(), nodes.removed()))
+        .unwrap_or_default();
     let mut nodes = Vec::new();
     for dir in dirs {
         if is_backup(dir) {
@@ -228,6 +238,7 @@ pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<NodeLog>> {
         for dir in source::data_dirs(dir)? {
             let store = source::open(&dir)?;
             let loss = loss::check(&dir).err().map(Error::failed);
+            let loss = loss.filter(|_| !removed.contains(&dir));
             let (_, root) = store.tree_head();
             let state = store.with_view(|view| {
                 let (position, chain_head) = view.chain_head()?;

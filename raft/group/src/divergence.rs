@@ -125,7 +125,7 @@ impl Divergence {
         if is_new {
             tracing::error!(
                 reason,
-                "a leader contradicts this node's commits; the node keeps its data and serves nothing while it asks the other voters"
+                "a leader contradicts this node's commits; the node keeps its data and serves nothing while it asks the other voters; hint: if this lasts, run `snakepit doctor`"
             );
             let settled = self.clone().settle(leader);
             runtime::spawn(self.stop.clone().run_until_cancelled_owned(settled));
@@ -208,10 +208,12 @@ impl Divergence {
         }
     }
 
-    /// The members that have reported a final conflict.
-    pub(crate) fn reported_members(&self) -> Vec<u64> {
+    /// The members that have reported a final conflict, and this node if it has any. Its own may stay unconfirmed for good,
+    /// if the voters that it knows have been replaced.
+    pub(crate) fn diverged_members(&self) -> Vec<u64> {
+        let own = self.conflict().map(|_| self.leadership.local);
         let mut members = self.leadership.members();
-        members.retain(|id| lock(&self.reported).contains(id));
+        members.retain(|id| own == Some(*id) || lock(&self.reported).contains(id));
         members
     }
 }

@@ -640,9 +640,9 @@ impl Group {
         self.inner.divergence.until_final().await
     }
 
-    /// The members that have stopped after [`Self::diverged`], as far as they have told this process.
+    /// The members that have stopped after [`Self::diverged`], as far as they have told this process, and this node during a conflict.
     pub fn diverged_members(&self) -> Vec<u64> {
-        self.inner.divergence.reported_members()
+        self.inner.divergence.diverged_members()
     }
 
     /// Wait until raft stops because of an error, and return the reason. The node cannot continue then. This checks the

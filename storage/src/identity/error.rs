@@ -49,7 +49,7 @@ pub enum IdentityError {
     #[error(
         "{dir} contains data but no readable identity.json: {reason}; hint: restore that file from a copy; if \
          there is none and the other nodes are healthy, keep this directory, and replace the node with `snakepit \
-         cluster replace`; otherwise restore a backup"
+         cluster replace`; otherwise restore a backup, or see \"A node has lost other files\" in the manual"
     )]
     Unreadable {
         /// The directory.

@@ -5,6 +5,7 @@
 //! <data>/lock                 locked while a process has the directory open
 //! <data>/raft/                RocksDB: the Raft log
 //! <data>/raft.synced          the last synced write of the Raft log
+//! <data>/raft.reinstated      lets the next start accept a log that has lost writes
 //! <data>/state/current.json   number of the current generation of the state
 //! <data>/state/<generation>/  RocksDB: events and rows
 //! <data>/snapshots/<id>/      complete snapshots
@@ -75,6 +76,11 @@ impl DataDir {
     /// The file that shows whether the Raft log has lost writes.
     pub(crate) fn sync_mark(&self) -> PathBuf {
         self.root.join("raft.synced")
+    }
+
+    /// The file that lets the next start accept a loss.
+    pub(crate) fn reinstated(&self) -> PathBuf {
+        self.root.join("raft.reinstated")
     }
 
     /// The generations of the state.

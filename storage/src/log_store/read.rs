@@ -168,8 +168,13 @@ impl StoppedLog {
     }
 
     /// Read the next entries after an applied one. Empty if there are none, or if those of this log were never committed:
-    /// then the applied entry has replaced the one with its index.
-    pub(crate) fn after(&self, applied: Option<EntryId>) -> io::Result<Vec<LogEntry>> {
+    /// then the applied entry has replaced the one with its index. A gap fails a whole batch, so a log that `may_have_gaps`
+    /// is read entry by entry.
+    pub(crate) fn after(
+        &self,
+        applied: Option<EntryId>,
+        may_have_gaps: bool,
+    ) -> io::Result<Vec<LogEntry>> {
         let first = match applied {
             None => 0,
             Some(applied) => {
@@ -180,7 +185,8 @@ impl StoppedLog {
                 applied.index.saturating_add(1)
             }
         };
-        let entries = entries(&self.0, first..=u64::MAX, READ_BYTES)?;
+        let bytes_max = if may_have_gaps { 0 } else { READ_BYTES };
+        let entries = entries(&self.0, first..=u64::MAX, bytes_max)?;
         match entries.first() {
             Some(next) if next.id.index != first => Err(damaged(format_args!(
                 "entry {first} is missing from the raft log"

@@ -6,6 +6,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use snakepit_machine::wording::without_hint;
+
 use super::conflicts::{self, Commits};
 use crate::codec::base::Header;
 use crate::codec::payload::{self, PayloadKind};
@@ -56,7 +58,8 @@ impl StoppedNode {
         let generation = Generation::read(&data.state())?.ok_or_else(not_found)?;
         let segments = Arc::new(SegmentFolder::open_read_only(&data.archive()));
         segments.remote().disable_timeout();
-        let db = StateDb::open_read_only(&generation.path(&data.state()), segments)?;
+        let db = StateDb::open_read_only(&generation.path(&data.state()), segments);
+        let db = db.map_err(|error| with_remedy(error, &data))?;
         let applied = match db.meta(meta::APPLIED_KEY)? {
             None => AppliedState::default(),
             Some(bytes) if identity.format_version == FIRST_FORMAT_VERSION => {
@@ -139,6 +142,20 @@ impl StoppedNode {
             && !self.is_shortened
             && known.is_some_and(|known| known.incarnation == self.identity.incarnation)
     }
+}
+
+/// The usual remedy for a damaged state needs a quorum, which those who restore don't have.
+fn with_remedy(error: io::Error, data: &DataDir) -> io::Error {
+    if error.kind() != ErrorKind::InvalidData {
+        return error;
+    }
+    let message = format!(
+        "{}; hint: move {} aside and start that node, which then rebuilds its state from its snapshot and Raft log; or \
+         leave this directory out",
+        without_hint(&error.to_string()),
+        data.state().display()
+    );
+    io::Error::new(error.kind(), message)
 }
 
 impl StoppedNodes {
@@ -239,6 +256,20 @@ impl StoppedNodes {
         shortened.map(|node| node.dir.clone()).collect()
     }
 
+    /// The directories of nodes that the latest state doesn't have as members.
+    pub fn removed(&self) -> Vec<PathBuf> {
+        let members = &self.latest().summary.applied.membership.nodes;
+        let is_removed = |node: &&StoppedNode| {
+            !members.is_empty() && !members.contains_key(&node.identity.node_id)
+        };
+        Vec::from_iter(
+            self.nodes
+                .iter()
+                .filter(is_removed)
+                .map(|node| node.dir.clone()),
+        )
+    }
+
     /// Check that one history can contain the commits of all nodes.
     ///
     /// # Errors
@@ -256,7 +287,7 @@ impl StoppedNodes {
         if let Some(commit) = commits.max() {
             nodes.retain(|node| !node.commits().log_overrules(commit));
         }
-        nodes.sort_by_key(|node| Reverse(node.last()));
+        nodes.sort_by_key(|node| (Reverse(node.last()), node.is_shortened));
         nodes
     }
 
@@ -334,7 +365,7 @@ impl StoppedNodes {
         for node in self.continuations() {
             let Some(log) = node.log()? else { continue };
             loop {
-                let entries = match log.after(applied) {
+                let entries = match log.after(applied, node.is_shortened) {
                     // Another log may have the entries in its gap.
                     Err(_) if node.is_shortened => break,
                     entries => entries?,

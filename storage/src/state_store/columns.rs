@@ -14,6 +14,7 @@ use rustix::process::{Resource, getrlimit};
 use crate::codec::keys::RowColumn;
 use crate::error::rocksdb_error;
 use crate::rocks;
+use crate::wal::{self, IntactPrefix};
 
 pub(super) const EVENTS: &str = "events";
 pub(super) const EVENT_BY_SESSION: &str = "event_by_session";
@@ -71,13 +72,23 @@ pub(super) fn open(path: &Path, dropped: &Dropped, cache_bytes: usize) -> io::Re
 }
 
 pub(super) fn open_read_only(path: &Path) -> io::Result<DB> {
+    let db = open_read_only_with(&instance(), path)?;
+    let is_past_gap = |prefix: IntactPrefix| prefix.last_write < db.latest_sequence_number();
+    match IntactPrefix::read(path).is_ok_and(is_past_gap) {
+        // RocksDB has continued after a gap in the WALs. The Raft log has all entries since the last flush.
+        true => open_read_only_with(&wal::ignore(instance()), path),
+        false => Ok(db),
+    }
+}
+
+fn open_read_only_with(options: &Options, path: &Path) -> io::Result<DB> {
     // The state of another release may lack columns. It is opened without them, so that its format version can be
     // reported.
     let mut columns = columns(names(), &Dropped::default(), BLOCK_CACHE_BYTES)?;
     if let Ok(existing) = DB::list_cf(&Options::default(), path) {
         columns.retain(|column| existing.iter().any(|name| name == column.name()));
     }
-    DB::open_cf_descriptors_read_only(&instance(), path, columns, false).map_err(rocksdb_error(
+    DB::open_cf_descriptors_read_only(options, path, columns, false).map_err(rocksdb_error(
         &format!("open the state in {} for reading", path.display()),
     ))
 }

@@ -130,9 +130,12 @@ impl StateStore {
         // RocksDB could continue after a gap in the WALs. The Raft log has all entries from there on.
         if wal::has_manifest(&path)? {
             wal::IntactPrefix::read(&path)?.drop_the_rest()?;
-        } else if path.join("CURRENT").exists() {
+        } else if path.join("CURRENT").exists() || !wal::files(&path)?.is_empty() {
+            // RocksDB would start a new instance, and delete the tables.
             let path = path.display();
-            return Err(damaged(format_args!("the state in {path} has no MANIFEST")));
+            return Err(damaged(format_args!(
+                "the state in {path} lacks its file CURRENT or its MANIFEST"
+            )));
         }
         let db = StateDb::open_with_cache(&path, segments, cache_bytes)?;
         if let Err(error) = archive::delete_leftovers(&db) {
@@ -327,7 +330,11 @@ impl StateStorage for StateStore {
     }
 
     fn event_missing_from(&self, staged: &Path) -> Option<u64> {
-        self.compare_with_snapshot(staged).ok()?
+        // Refusing it would keep a damaged or lagging node from ever catching up.
+        self.compare_with_snapshot(staged).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot check that the received snapshot contains this node's last event; accepting it");
+            None
+        })
     }
 
     fn install_snapshot(&self, staged: &Path) -> io::Result<SnapshotRef> {

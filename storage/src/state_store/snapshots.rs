@@ -68,25 +68,35 @@ impl StateStore {
         self.install(staged, OlderSnapshot::Accept, &mut |_| Ok(()))
     }
 
-    /// See [`crate::StateStorage::event_missing_from`]. This compares terms instead of hashes, because a snapshot may replace a
+    /// See [`crate::StateStorage::event_missing_from`]. This compares entries instead of hashes, because a snapshot may replace a
     /// damaged state that comes from the same entries.
     pub(super) fn compare_with_snapshot(&self, staged: &Path) -> io::Result<Option<u64>> {
         let (own, manifest) = (self.head(), SnapshotManifest::read(staged)?);
         if own.position == 0 || manifest.last <= own.applied {
             return Ok(None);
         }
-        if manifest.position < own.position {
+        if manifest.position == 0 {
             return Ok(Some(own.position));
         }
         let segments = SegmentFolder::open_read_only(&self.shared.data.archive());
         let snapshot = StateDb::open_read_only(staged, Arc::new(segments))?;
-        let theirs = events::read(&snapshot, own.position, 1, 0)?.pop();
-        let Some(theirs) = theirs.filter(|event| event.position == own.position) else {
-            return Ok(None);
+        let entry_of = |db: &StateDb, position: u64| {
+            let event = events::read(db, position, 1, 0)?.pop();
+            let event = event.filter(|event| event.position == position);
+            let missing = || damaged(format_args!("event {position} is missing"));
+            decode(&event.ok_or_else(missing)?).map(|event| (event.raft_term, event.raft_index))
         };
-        let is_replaced =
-            decode(&theirs)?.raft_term != decode(&self.event(own.position)?)?.raft_term;
-        Ok(is_replaced.then_some(own.position))
+        // Look for an event of the same entry, or a later one of its term. A wrong state has it at another position.
+        let (term, index) = entry_of(&self.db(), own.position)?;
+        let mut position = own.position.min(manifest.position);
+        while position < manifest.position && entry_of(&snapshot, position)? < (term, index) {
+            position += 1;
+        }
+        while position > 1 && entry_of(&snapshot, position)?.0 > term {
+            position -= 1;
+        }
+        let has_entry = ((term, index)..(term + 1, 0)).contains(&entry_of(&snapshot, position)?);
+        Ok((!has_entry).then_some(own.position))
     }
 
     /// `on_step` is called after each step; a test can return an error to simulate a crash.

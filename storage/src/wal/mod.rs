@@ -11,8 +11,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use rocksdb::{DB, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Options};
-use snakepit_proto::files::{file_error, parent};
+use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, Options};
+use snakepit_proto::files::file_error;
 
 use self::records::{BLOCK_BYTES, batches};
 pub(crate) use self::torn_write::ends_with_torn_write;
@@ -81,6 +81,14 @@ impl IntactPrefix {
         })
     }
 
+    /// Copy the WALs that have later writes, to files with another extension.
+    pub(crate) fn copy_the_rest(&self, extension: &str) -> io::Result<()> {
+        for (path, _) in &self.too_long {
+            fs::copy(path, path.with_extension(extension)).map_err(file_error("copy", path))?;
+        }
+        Ok(())
+    }
+
     /// Remove all later writes, so that the instance opens as it was before the gap.
     pub(crate) fn drop_the_rest(self) -> io::Result<()> {
         for (path, bytes) in self.too_long {
@@ -92,12 +100,16 @@ impl IntactPrefix {
     }
 }
 
-/// The last write in the tables. RocksDB reports it when it looks for the WALs in another folder.
+/// Make RocksDB open only the tables of an instance. It has no such option, so it looks for WALs in a folder that always exists,
+/// and in which nobody leaves any.
+pub(crate) fn ignore(mut options: Options) -> Options {
+    options.set_wal_dir("/dev");
+    options
+}
+
+/// The last write in the tables.
 fn last_flushed_write(folder: &Path) -> io::Result<u64> {
-    let mut options = Options::default();
-    options.set_wal_dir(parent(folder));
-    // An unrelated file there may be named like a WAL.
-    options.set_wal_recovery_mode(DBRecoveryMode::SkipAnyCorruptedRecord);
+    let options = ignore(Options::default());
     let db = DB::open_cf_for_read_only(&options, folder, [DEFAULT_COLUMN_FAMILY_NAME], false);
     let action = format!("read the manifest in {}", folder.display());
     Ok(db.map_err(rocksdb_error(&action))?.latest_sequence_number())

@@ -93,7 +93,7 @@ fn content(log: &LogStore) -> Content {
 
 /// Start as a node does.
 fn start(dir: &Path) -> Result<Content, String> {
-    loss::check(dir).map_err(|error| error.to_string())?;
+    loss::check_before_start(dir).map_err(|error| error.to_string())?;
     Ok(content(&LogStore::open(dir).unwrap()))
 }
 
@@ -170,6 +170,15 @@ fn a_refused_start_does_not_create_the_missing_folder() {
     assert!(!raft.exists());
     fs::rename(&moved, &raft).unwrap();
     assert_eq!(start(dir.path()).unwrap().2.len(), 3);
+}
+
+#[test]
+fn a_wal_in_the_wrong_folder_does_not_count() {
+    let dir = new_dir();
+    append(&LogStore::open(dir.path()).unwrap(), 3, 10);
+    let path = wal(&dir.path().join("raft"));
+    fs::rename(&path, dir.path().join(path.file_name().unwrap())).unwrap();
+    assert!(start(dir.path()).is_err());
 }
 
 /// A node that is killed during a flush leaves two WALs. The newer one alone has the right sequence number.
@@ -347,8 +356,11 @@ fn a_reinstated_log_keeps_its_intact_part_and_a_vote() {
         assert_eq!(loss::reinstate(dir.path(), &identity).unwrap(), None);
         damage(&dir.path().join("raft"));
         assert!(loss::reinstate(dir.path(), &identity).unwrap().is_some());
+        assert!(loss::check(dir.path()).is_err(), "only a start accepts it");
         let (vote, _, entries) = start(dir.path()).unwrap();
         assert_eq!((vote.unwrap().term, entries.len()), (1, entries_left));
+        fs::remove_dir_all(dir.path().join("raft")).unwrap();
+        assert!(start(dir.path()).is_err(), "it accepts no later loss");
     }
 }
 
@@ -390,6 +402,40 @@ fn a_state_ends_at_a_gap_in_its_wal() {
     damaged.resize(32 << 10, 0);
     damaged.extend(&intact[ends[1]..]);
     fs::write(&path, damaged).unwrap();
+    let read_only = StateStore::open_read_only(dir.path()).unwrap();
+    assert!(read_only.applied().unwrap().last <= Some(id(1, 0)));
+    drop(read_only);
     let state = StateStore::open(dir.path()).unwrap();
     assert_eq!(state.applied().unwrap().last, Some(id(1, 0)));
+}
+
+/// Each entry is its term, and how many events it causes.
+#[test]
+fn a_snapshot_conflicts_only_if_it_lacks_the_entry_of_the_last_event() {
+    let state_of = |dir: &TempDir, entries: &[(u64, u64)]| {
+        let state = StateStore::open(dir.path()).unwrap();
+        for (index, (term, events)) in (0..).zip(entries) {
+            let session = |number| command("", create(&format!("s{index}-{number}"), 60_000));
+            let mut entry = apply(index, 1_000, (0..*events).map(session).collect());
+            entry.id = id(*term, index);
+            state.apply(vec![entry]).unwrap();
+        }
+        state
+    };
+    let theirs = [(1, 2), (2, 2), (3, 3)];
+    for (own, is_conflict) in [
+        (&[(1, 2), (2, 2)][..], false),
+        // A wrong state has more or fewer events from the same entries.
+        (&[(1, 2), (2, 3)], false),
+        (&[(1, 2), (2, 9)], false),
+        (&[(1, 1), (2, 1)], false),
+        (&[(1, 2), (1, 1)], true),
+        (&[(1, 2), (1, 9)], true),
+    ] {
+        let dirs = [new_dir(), new_dir()];
+        let (follower, leader) = (state_of(&dirs[0], own), state_of(&dirs[1], &theirs));
+        let snapshot = leader.build_snapshot().unwrap();
+        let missing = follower.event_missing_from(&snapshot.path);
+        assert_eq!(missing.is_some(), is_conflict, "{own:?}");
+    }
 }

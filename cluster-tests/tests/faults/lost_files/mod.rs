@@ -176,7 +176,7 @@ async fn the_only_copy_of_a_commit_is_kept() {
         assert!(choices.iter().all(|it| error.contains(it)), "{error}");
     }
     let (doctor, _) = cluster.run(&["doctor"]);
-    let report = format!("node {keeper} has stopped, because it has committed writes");
+    let report = format!("node {keeper} is out of service, because it has committed writes");
     assert!(!doctor.status.success() && printed(&doctor).contains(&report));
     let (verified, _) = command::run(cluster.command_on(&cluster.ids(), &["log", "verify"]));
     assert!(!verified.status.success());
@@ -227,7 +227,11 @@ fn the_remedies_work_for_a_local_cluster() {
 
     lose_log("1");
     lose_log("2");
+    let (_, error) = sandbox.fail(&["cluster", "replace", "2", "--wait", "1s"]);
+    assert!(error.contains("node 2 was not replaced"), "{error}");
     sandbox.succeed(&["cluster", "down"]);
+    let (_, error) = sandbox.fail(&["cluster", "up", "--detach"]);
+    assert!(error.contains(LOST), "{error}");
     let warnings = up(&restored, &["--from", text(sandbox.dir.path())]);
     assert!(
         warnings.contains("the latest writes may be missing"),
@@ -253,6 +257,41 @@ async fn a_single_node_can_accept_the_loss() {
     assert_eq!(get(&cluster.client()).await, 4);
     set(&cluster.client(), 5).await;
     cluster.verify().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_runbook_for_other_files_works() {
+    let mut cluster = Cluster::start(Spec::nodes(1)).await;
+    cluster.session("s").await;
+    set(&cluster.client(), 4).await;
+    cluster.kill(&[1]);
+    let data = cluster.node(1).data();
+    fs::remove_file(data.join("state/00000001/CURRENT")).unwrap();
+    for _ in 0..2 {
+        cluster.node(1).start();
+        assert_eq!(cluster.node(1).join().code(), Some(1));
+    }
+    let error = restore(&data_dirs(&cluster)).await.err().unwrap();
+    assert!(error.contains("aside and start that node"), "{error}");
+    fs::rename(data.join("state"), data.join("state.damaged")).unwrap();
+    cluster.restart(&[1]).await;
+    assert_eq!(get(&cluster.client()).await, 4);
+
+    let (current, moved) = (data.join("raft/CURRENT"), data.join("moved"));
+    fs::rename(&current, &moved).unwrap();
+    eventually("the node reports it", || async {
+        let is_reported = cluster.node_ref(1).log().contains("won't start again");
+        is_reported.then_some(()).ok_or(String::new())
+    })
+    .await;
+    fs::rename(&moved, &current).unwrap();
+
+    cluster.kill(&[1]);
+    let runbook = include_str!("../../../../docs/operations/operating.md");
+    let identity = runbook.lines().find(|it| it.contains("lost its identity"));
+    fs::write(data.join("identity.json"), identity.unwrap()).unwrap();
+    let (restored, ..) = restore(&data_dirs(&cluster)).await.unwrap();
+    assert_eq!(get(&restored.client()).await, 4);
 }
 
 /// Each start creates or recovers both stores, so early kills and power cuts interrupt all of those steps.

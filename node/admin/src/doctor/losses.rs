@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use snakepit_client::StatusResponse;
+use snakepit_evidence::verify::diverged_node;
 use snakepit_local::check::{Check, Checks};
 use snakepit_local::{Layout, Record};
 use snakepit_report::Error;
@@ -21,17 +22,11 @@ pub(super) fn of_stopped_nodes(layout: &Layout, record: Option<&Record>) -> Vec<
     checks.checks
 }
 
-/// Report the members that have told the others why they stopped.
+/// Report the members with commits that the leader lacks.
 pub(super) fn check(checks: &mut Checks, live: &[&StatusResponse]) {
     let diverged = live.iter().flat_map(|status| &status.diverged_nodes);
     for node in BTreeSet::from_iter(diverged) {
-        let found = format!(
-            "node {node} has stopped, because it has committed writes that the other nodes have lost"
-        );
-        let remedy = format!(
-            "keep its data directory; to keep these writes and drop what the others have accepted since, stop all nodes and \
-             run `snakepit restore` with that directory alone; to give them up, run `snakepit cluster replace {node}`"
-        );
-        checks.fail("lost writes", found, remedy);
+        let error = diverged_node(*node);
+        checks.fail("lost writes", error.message, error.hint.unwrap_or_default());
     }
 }

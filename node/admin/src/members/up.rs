@@ -153,7 +153,9 @@ impl Members<'_> {
         }
         loop {
             let unready = spawn::wait_for_start(nodes, self.wait).await;
-            let Some(first) = unready.first() else {
+            // The others may only be waiting for a node that has refused to start.
+            let ended = unready.iter().find(|node| node.has_ended());
+            let Some(first) = ended.or(unready.first()) else {
                 return Ok(None);
             };
             let mut error = first.error(layout, self.wait, self.notes);

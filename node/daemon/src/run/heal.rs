@@ -117,7 +117,13 @@ async fn replace_state(
         .pull_snapshot(&stores.state, at_least_index, committed)
         .await?;
     let state = stores.state.clone();
-    let snapshot = tasks::spawn_blocking(move || state.replace(&staging_dir)).await??;
+    let replace = move || match state.event_missing_from(&staging_dir) {
+        Some(position) => anyhow::bail!(
+            "its snapshot lacks event {position}, of which this node may have the only copy"
+        ),
+        None => Ok(state.replace(&staging_dir)?),
+    };
+    let snapshot = tasks::spawn_blocking(replace).await??;
     tracing::info!(snapshot = snapshot.id, "installed a snapshot");
     Ok(())
 }

@@ -1,9 +1,11 @@
 //! Saves the Raft log's writes that only memory and the WAL have: when the WAL is deleted or truncated, and at shutdown.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_storage::LogStore;
+use snakepit_storage::identity::DataDir;
 
 use crate::replica::disk_space::DISK_CHECK_INTERVAL;
 use crate::tasks;
@@ -12,12 +14,19 @@ use crate::tasks;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Checks the WAL periodically, and replaces a damaged one. Returns an error when the node must stop.
-pub(super) async fn watch_wal(log: Arc<LogStore>) -> anyhow::Error {
+pub(super) async fn watch_wal(log: Arc<LogStore>, dir: &Path) -> anyhow::Error {
+    let mut has_reported = false;
     loop {
         tokio::time::sleep(DISK_CHECK_INTERVAL).await;
-        let log = log.clone();
-        match tasks::spawn_blocking(move || replace_damaged_wal(&log)).await {
-            Ok(Ok(())) => {}
+        let (log, current) = (log.clone(), DataDir::new(dir).raft().join("CURRENT"));
+        // A cleanup of old files takes this one, along with the tables.
+        let check =
+            move || replace_damaged_wal(&log).map(|()| matches!(current.try_exists(), Ok(false)));
+        match tasks::spawn_blocking(check).await {
+            Ok(Ok(true)) if !std::mem::replace(&mut has_reported, true) => tracing::error!(
+                "files of the data directory were deleted, so this node won't start again; hint: before you stop it, run `snakepit backup create`, and exclude the directory from cleanup"
+            ),
+            Ok(Ok(_)) => {}
             Ok(Err(error)) => return error,
             Err(error) => return error.into(),
         }

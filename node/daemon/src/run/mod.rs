@@ -251,7 +251,7 @@ pub async fn run(
             result = wait_for_dismissal(&node, ignored_rank, dismissal) => result,
             id = guard.given_id() => adopt_assigned_id(&node, id, configured_id),
             reason = node.replica.until_disk_is_full() => Err(reason),
-            error = log_files::watch_wal(stores.log.clone()) => Err(error),
+            error = log_files::watch_wal(stores.log.clone(), &node.replica.settings.node.data_dir) => Err(error),
             conflict = node.replica.group.diverged() => Err(retire_diverged(&node.replica.settings, &conflict)),
             reason = guard.outdated() => Err(retire(&node.replica.settings, &reason)),
             result = wait_for_removal(&node) => result,
@@ -330,7 +330,7 @@ async fn wait_for_stop<T>(part: &str, work: impl Future<Output = T>) {
 fn open_data_dir(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
     let dir = &settings.node.data_dir;
     let lock = DataLock::acquire(dir)?;
-    loss::check(dir)?;
+    loss::check_before_start(dir)?;
     let reserve_bytes = settings.limits.disk_reserve_bytes;
     // On a full disk, delete unfinished archive segments to make space. Skip this if the archive is on another disk: it
     // would free nothing here, and other nodes may be writing to that archive.

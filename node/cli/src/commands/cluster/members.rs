@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_admin::change::{subject, votes};
-use snakepit_backup::restore::FileOwner;
 use snakepit_client::Endpoint;
 use snakepit_storage::identity::DataLock;
 use snakepit_storage::{Identity, loss};
 
 use crate::input::duration;
-use crate::output::print_note;
 use crate::shared::local_cluster::ClusterDir;
 use crate::{Context, Error, Result, failed, note};
 
@@ -118,11 +116,7 @@ pub(super) fn reinstate(context: &Context, args: &Reinstate) -> Result {
         return Err(failed!("{dir} is not the data directory of a node"));
     };
     let _lock = DataLock::acquire(&args.data_dir).map_err(Error::failed)?;
-    let owner = FileOwner::of(&args.data_dir);
     if let Some(loss) = loss::reinstate(&args.data_dir, &identity).map_err(Error::failed)? {
-        if let Some(owner) = owner {
-            owner.give(&args.data_dir, print_note);
-        }
         note!(
             "warning: the Raft log has lost synced writes, and the node will continue without them: {loss}\nwarning: its vote can now elect a leader that lacks acknowledged writes, and nodes that still have them will stop\nhint: if the cluster has other nodes, don't start this one; replace it, or restore from all data directories"
         );

@@ -14,7 +14,7 @@ use crate::error::{CallError, shorten};
 use crate::pool::Pool;
 use crate::pools::{EARLY_CALLS_MAX, Pools};
 
-/// Counts a call that waits for the tools of a starting pool, until it is dropped.
+/// Counts a call that waits for starting workers, until it is dropped.
 pub struct WaitPermit<'a> {
     _count: SemaphorePermit<'a>,
     /// None if the pool runs only on other nodes.
@@ -76,7 +76,7 @@ impl Pools {
         starting.ok_or_else(|| self.no_tool_error(call))
     }
 
-    /// Let a call of this size wait for the tools of a starting pool.
+    /// Let a call of this size wait for workers that are starting.
     pub fn permit_to_wait(&self, pool: &str, bytes: usize) -> Result<WaitPermit<'_>, CallError> {
         let _count = self.inner.early_calls.try_acquire().map_err(|_| {
             let (pool, queued) = (pool.to_owned(), EARLY_CALLS_MAX);

@@ -218,7 +218,7 @@ impl Pools {
                 offer: pool.offer,
                 journal: state.settings.journal.name().to_owned(),
                 loading: count(state.loading()),
-                health: state.tool_health().collect(),
+                health: state.tool_health(now).collect(),
                 ..Default::default()
             };
             let is_ejected = |tool: &String| state.usable_slots(tool, now).is_none();

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import httpx
 import pytest
 
 from snakepit import Client, connect, errors
@@ -93,6 +94,36 @@ def test_a_fix_is_deployed_during_a_surge_while_crashed_workers_reload(deployer:
         with contextlib.suppress(errors.Lost):
             assert poison.result().value is True
         assert client.call("predict", text="poison").value is True
+
+
+def test_a_clients_retries_spare_the_last_worker(deployer: Deployer) -> None:
+    release = version("", settings="retries_max = 0\nqueue_timeout_ms = 300") | {"app.py": MODEL}
+    with running(deployer, 3) as cluster:
+        wait_for(deployer, deployer.deploy(release), 3)
+        for node in (1, 2, 3):
+            deployer.hold(node)
+        url = cluster.mcp_urls[0].removesuffix("/mcp") + "/v1/call/predict"
+        texts = ["poison"] * 4 + ["hello"]
+        statuses = [httpx.post(url, json={"text": text}, timeout=WAIT_S).status_code for text in texts]
+        assert statuses == [502, 502, 429, 429, 200]
+
+
+def test_a_job_that_crashes_shared_workers_spares_the_last_one(deployer: Deployer) -> None:
+    def states() -> list[str]:
+        return sorted(worker.state for worker in client.workers() if worker.place == 0 and worker.running)
+
+    with running(deployer, 3) as cluster, cluster.connect() as client:
+        wait_for(deployer, deployer.deploy(version("", settings="slots = 8") | {"app.py": MODEL}), 3)
+        session = client.create_session("s")
+        while len(states()) < 3:
+            session.submit("predict", text="bystander", seconds=3 * WAIT_S, idempotent=False)
+        for node in (1, 2, 3):
+            deployer.hold(node)
+        poison = session.submit("predict", text="poison")
+        wait_until(lambda: len(states()) == 1)
+        for _ in range(20):
+            assert client.call("predict", text="hello", seconds=0.1).value is False
+        assert poison.status().attempts == 2
 
 
 @pytest.mark.parametrize("as_jobs", [False, True], ids=["calls", "jobs"])

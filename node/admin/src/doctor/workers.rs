@@ -33,8 +33,11 @@ pub(super) fn check_outliers(checks: &mut Checks, workers: &[Worker]) {
             "worker {id} on node {} keeps raising in calls of {tools}, which other workers complete",
             worker.node_id
         );
-        let remedy =
-            format!("check `snakepit worker logs`, and run `snakepit worker restart {id}`");
+        // Only the node's own workers have a generation.
+        let remedy = match worker.generation {
+            0 => "check the log of its process, and restart it".to_owned(),
+            _ => format!("check `snakepit worker logs`, and run `snakepit worker restart {id}`"),
+        };
         checks.warn("workers", found, remedy);
     }
 }

@@ -12,11 +12,13 @@
 //! | `response` | Builds responses, and adapts them to what the client understands |
 //! | `journal` | Writes calls to the log, and looks them up |
 //! | `lost_calls` | Logs the completion of calls whose node has died |
+//! | `lost_inputs` | Remembers the inputs that were lost with their workers |
 
 mod bindings;
 pub(crate) mod journal;
 mod local;
 mod lost_calls;
+mod lost_inputs;
 pub(crate) mod prefetch;
 mod remote;
 mod response;
@@ -31,6 +33,7 @@ use snakepit_proto::worker::Progress;
 use tokio_util::sync::CancellationToken;
 
 use self::journal::CallJournal;
+use self::lost_inputs::LostInputs;
 use self::prefetch::Prefetcher;
 pub(crate) use self::response::{on_stream_end, strip_return_value};
 use crate::peers::{Peers, REPORT_AGE_MAX};
@@ -46,6 +49,7 @@ pub(crate) struct Dispatcher {
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) journal: Arc<CallJournal>,
     pub(crate) prefetcher: Prefetcher,
+    lost_inputs: LostInputs,
 }
 
 impl Dispatcher {
@@ -57,6 +61,7 @@ impl Dispatcher {
                 replica: replica.clone(),
                 predictor: Default::default(),
             },
+            lost_inputs: LostInputs::default(),
             pools: catalog.pools.clone(),
             peers: catalog.peers.clone(),
             replica,

@@ -6,11 +6,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use prost::Message as _;
 use snakepit_pool::{CallError, CallErrorKind, CallResult, Load, PoolSettings, ToolCall, events};
 
 use super::Dispatcher;
+use super::lost_inputs::Losses;
 use crate::failure::{ErrorKind, Failure, error_kind, maybe_done, status_after_lost_attempt};
-use crate::peers::REPORT_AGE_MAX;
 use crate::tools::placement::{History, Placement, Target, place};
 
 /// The fraction of a backoff delay that is random.
@@ -77,7 +78,12 @@ impl Dispatcher {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let (mut history, mut remote_losses) = (History::default(), Vec::new());
+        let (mut history, mut losses) = (History::default(), self.lost_inputs.get(call));
+        if losses.count > 0 {
+            let settings = self.pool_settings_for(call, &Target::default());
+            let limit = Duration::from_millis(settings.queue_timeout_ms);
+            Box::pin(self.wait_for_spare(call, &settings, &losses, limit)).await?;
+        }
         let (mut reroutes, mut rebinds, mut first_bounce) = (0, 0, None);
         loop {
             let target = match first_target.take() {
@@ -89,6 +95,7 @@ impl Dispatcher {
             let was_idempotent = self.catalog.is_marked_idempotent(call.tool(), &call.pool);
             let failure = match run(target.node, call_for_target(call, &target)).await {
                 Ok(response) => {
+                    self.lost_inputs.remove(call);
                     if *attempts > 1 {
                         let pool = &self.pool_settings_for(call, &target).name;
                         let (id, correlation_id) = (&call.call_id, &call.correlation_id);
@@ -99,7 +106,15 @@ impl Dispatcher {
                 Err(failure) => failure,
             };
             let node = target.node.unwrap_or(self.replica.id());
-            match classify_retry(&failure) {
+            let decision = classify_retry(&failure);
+            if decision == RetryDecision::IfIdempotent {
+                // By then, the replacements have loaded.
+                let ttl =
+                    Duration::from_millis(self.pool_settings_for(call, &target).start_timeout_ms);
+                self.lost_inputs
+                    .add(call, &mut losses, target.node.is_some(), ttl);
+            }
+            match decision {
                 RetryDecision::AfterBounce => {
                     history.bounces += 1;
                     let bouncing_for = first_bounce.get_or_insert_with(Instant::now).elapsed();
@@ -127,8 +142,7 @@ impl Dispatcher {
                     if call.is_idempotent()
                         || (was_idempotent != Some(false) && self.catalog.is_idempotent(call)) =>
                 {
-                    remote_losses.extend(target.node.map(|_| Instant::now()));
-                    let wait = self.wait_before_retry(call, &target, *attempts, &remote_losses);
+                    let wait = self.wait_before_retry(call, &target, *attempts, &losses);
                     if !Box::pin(wait).await {
                         return Err(failure);
                     }
@@ -165,7 +179,7 @@ impl Dispatcher {
         call: &ToolCall,
         target: &Target,
         attempts: u32,
-        remote_losses: &[Instant],
+        losses: &Losses,
     ) -> bool {
         let settings = self.pool_settings_for(call, target);
         let backoff = backoff(&settings, attempts);
@@ -176,10 +190,12 @@ impl Dispatcher {
             tracing::info!(call_id = id, tool, attempts, "retrying a lost call");
             events::retry_attempt(pool, attempts, backoff, tool, id, reason, correlation_id);
             tokio::time::sleep(backoff).await;
-            if self
-                .wait_for_spare(call, &settings, attempts, remote_losses)
-                .await
-            {
+            let limit = match call.deadline {
+                Some(deadline) => deadline.saturating_duration_since(Instant::now()),
+                None => Duration::from_millis(settings.call_timeout_ms),
+            };
+            let spare = self.wait_for_spare(call, &settings, losses, limit);
+            if spare.await.is_ok() {
                 self.pools.count_retry(pool);
                 return true;
             }
@@ -188,25 +204,37 @@ impl Dispatcher {
         false
     }
 
-    /// Waits until the pool could afford another crash. Returns false if the call runs out of time.
+    /// Waits until the pool could afford another crash. Fails after `limit`, at the call's deadline, or if the queue is full.
     async fn wait_for_spare(
         &self,
         call: &ToolCall,
         settings: &PoolSettings,
-        losses: u32,
-        remote_losses: &[Instant],
-    ) -> bool {
-        let default_deadline = || Instant::now() + Duration::from_millis(settings.call_timeout_ms);
-        let deadline = call.deadline.unwrap_or_else(default_deadline);
-        let is_recent = |time: &&Instant| time.elapsed() < REPORT_AGE_MAX;
-        let unreported = || remote_losses.iter().filter(is_recent).count();
-        while (self.catalog).would_take_last_worker(call.tool(), &call.pool, losses, unreported()) {
-            if Instant::now() + SPARE_CHECK_INTERVAL >= deadline {
-                return false;
+        losses: &Losses,
+        limit: Duration,
+    ) -> Result<(), CallError> {
+        let (began_at, mut permit, pool) = (Instant::now(), None, &settings.name);
+        while self.catalog.would_take_last_worker(
+            call.tool(),
+            &call.pool,
+            losses.count,
+            losses.unreported(),
+        ) {
+            if permit.is_none() {
+                permit = Some(
+                    self.pools
+                        .permit_to_wait(pool, call.request.encoded_len())?,
+                );
+            }
+            let waited = began_at.elapsed();
+            if waited >= limit || !call.has_time_for(SPARE_CHECK_INTERVAL) {
+                return Err(CallError::QueueTimeout {
+                    pool: pool.clone(),
+                    waited,
+                });
             }
             tokio::time::sleep(SPARE_CHECK_INTERVAL).await;
         }
-        true
+        Ok(())
     }
 
     fn pool_settings_for(&self, call: &ToolCall, target: &Target) -> Arc<PoolSettings> {

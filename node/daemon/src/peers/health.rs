@@ -1,8 +1,16 @@
 //! Summarizes how a pool's tools and workers fare on the other nodes.
 
 use snakepit_pool::Elsewhere;
+use snakepit_proto::peer::PoolCapacity;
 
 use super::{Peers, provides_tool};
+
+/// The free slots of a pool that a tool can use.
+pub(super) fn free_for(pool: &PoolCapacity, tool: &str) -> u32 {
+    let health = pool.health.iter().find(|it| it.tool == tool);
+    pool.free
+        .saturating_sub(health.map_or(0, |it| it.ejected_slots))
+}
 
 impl Peers {
     /// How a tool fares in a pool. Only nodes for which `takes_work` holds count as having workers.
@@ -18,7 +26,7 @@ impl Peers {
                     && health.is_none_or(|it| !it.is_failing);
                 sum.successes += health.map_or(0, |it| it.successes);
                 sum.has_worker |= has_worker;
-                sum.has_free_slot |= has_worker && pool.free > 0;
+                sum.has_free_slot |= has_worker && free_for(pool, tool) > 0;
             }
             None::<()>
         });

@@ -267,7 +267,8 @@ impl Peers {
                 && pool.name == name
                 && pool.queued == 0
                 && tool.is_none_or(can_run);
-            is_usable.then(|| pool.free.saturating_sub(load.calls_since_poll) as usize)
+            let free = tool.map_or(pool.free, |tool| health::free_for(pool, tool));
+            is_usable.then(|| free.saturating_sub(load.calls_since_poll) as usize)
         });
         free_slots.into_iter().sum()
     }
@@ -353,14 +354,15 @@ impl Peers {
     /// since.
     pub fn loads(&self, tool: &str) -> Vec<Load> {
         self.read_pools(|node, load, pool| {
+            let free = health::free_for(pool, tool);
             provides_tool(pool, tool).then(|| Load {
                 node,
                 pool: pool.name.clone(),
                 offer: pool.offer,
                 exact: pool.tools.iter().any(|spec| spec.name == tool),
                 slots: pool.slots,
-                free: pool.free.saturating_sub(load.calls_since_poll),
-                waiting: pool.queued + load.calls_since_poll.saturating_sub(pool.free),
+                free: free.saturating_sub(load.calls_since_poll),
+                waiting: pool.queued + load.calls_since_poll.saturating_sub(free),
                 circuit_open: pool.circuits_open.iter().any(|name| name == tool),
             })
         })

@@ -21,6 +21,7 @@ use super::JobExecutor;
 use crate::failure::Failure;
 use crate::jobs::{Parameters, arguments};
 use crate::locks::Locked as _;
+use crate::peers::REPORT_AGE_MAX;
 use crate::tasks;
 use crate::tools::placement::candidates;
 use crate::tools::rate_limit;
@@ -147,6 +148,22 @@ impl JobExecutor {
         !accepts(&Parameters::from_spec(&local_spec)) && other_versions.iter().any(accepts)
     }
 
+    fn would_take_last_worker(&self, job: &ReadyJob) -> bool {
+        let row = &job.row;
+        let Some(ending) = row.ending.as_ref().filter(|_| row.losses > 0) else {
+            return false;
+        };
+        // In a shared worker, only the first loss counts, and the next attempt has no backoff. So each attempt may have crashed one.
+        let losses = row.losses.max(row.attempts.saturating_sub(row.failures));
+        let age_ms = self.replica.group.now_ms().saturating_sub(ending.time_ms);
+        let unreported = match Duration::from_millis(age_ms) < REPORT_AGE_MAX {
+            true => losses.min(2) as usize,
+            false => 0,
+        };
+        self.catalog
+            .would_take_last_worker(&row.tool, &job.pool, losses, unreported)
+    }
+
     /// Decides whether to claim, skip, fail or cancel a ready job. An error means that this node can't decide right
     /// now.
     pub(super) async fn decide_start(&self, job: &ReadyJob) -> Result<Start, Failure> {
@@ -165,10 +182,7 @@ impl JobExecutor {
         let Some(rules) = self.job_rules(job) else {
             return Ok(Start::Skip);
         };
-        // The backoff of a lost job outlasts the reports from before its crash.
-        let would_empty_pool =
-            (self.catalog).would_take_last_worker(&row.tool, &job.pool, row.losses, 0);
-        if would_empty_pool || self.needs_other_version(job).await {
+        if self.would_take_last_worker(job) || self.needs_other_version(job).await {
             return Ok(Start::Skip);
         }
         let next_ms = match row.cron.as_str() {

@@ -35,7 +35,7 @@ impl State {
             return self.admit_job(key, ticket, now);
         }
         self.check_needs_no_job(&ticket)?;
-        // No waiting work can use a slot that is free, so taking one overtakes nobody.
+        // Waiting work has already been offered the free slots.
         let worker = match ticket.bound_to() {
             "" => self.choose_worker(&ticket, self.may_prefetch_call(), now),
             _ => self.bound_worker(&ticket)?,

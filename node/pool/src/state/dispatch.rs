@@ -166,7 +166,7 @@ impl State {
             is_suitable && worker.accepts_calls() && worker.accepts_size(ticket.bytes)
         });
         let workers = candidates.clone().map(|(_, worker)| worker);
-        let alternatives = self.alternatives_among(workers, tool, ticket.may_leave());
+        let alternatives = self.alternatives_among(workers, tool, ticket.work());
         let candidates = candidates.filter(|(_, worker)| !alternatives.eject(worker, now));
         // The quarantine worker is expected to crash.
         let is_tainted = |worker: &Worker| worker.tainted(now) && !worker.is_quarantine;

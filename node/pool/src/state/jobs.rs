@@ -14,6 +14,7 @@ use snakepit_proto::worker::{Cancel, Progress};
 use crate::connection::WorkerKey;
 use crate::error::CallError;
 use crate::job::JobAttempt;
+use crate::state::outliers::Work;
 use crate::state::{
     CallKey, FIRST_KEY, REPLACED_MAX, ResultSender, STALL, State, Ticket, Tool, Worker,
 };
@@ -114,7 +115,7 @@ impl State {
         };
         let mut tools = Vec::new();
         for (name, tool) in &self.tools {
-            let alternatives = self.alternatives(name);
+            let alternatives = self.alternatives(name, Work::Job);
             let mut workers = self.ready().filter(|it| !alternatives.eject(it, now));
             if workers.any(|worker| is_usable(worker, name)) {
                 let running_max = tool.spec.durable.unwrap_or_default().running_max;
@@ -212,8 +213,12 @@ impl State {
     pub(crate) fn reserve(&mut self, key: CallKey, mut ticket: Ticket, now: Instant) {
         ticket.group_max = self.quarantine.group_max(&ticket);
         let (is_large, job_slots) = (self.limits_backlogs(), self.job_slots());
+        // A failing worker makes its tool look quick, and a batch of claims would wait for a single probe.
+        let is_failing = |worker: &Worker| worker.failing_streak(ticket.call.tool()).is_some();
+        let has_failing = self.workers.iter().any(is_failing);
         if let Some(tool) = self.tools.get_mut(ticket.call.tool()) {
             tool.prefetches_jobs = ticket.job().is_some_and(|job| job.terms.allow_prefetch())
+                && !has_failing
                 && (!is_large || tool.has_frequent_jobs(job_slots, now));
         }
         let shares = self.shares_of(&ticket);

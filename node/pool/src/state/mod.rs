@@ -78,6 +78,8 @@ struct Tool {
     average_us: f32,
     /// How many of its calls and jobs have succeeded here.
     successes: u64,
+    /// Its most consecutive exceptions in a worker that then succeeded again.
+    longest_streak: u32,
     /// Whether its latest job could be prefetched. The next one most likely has the same options.
     prefetches_jobs: bool,
     /// How long its latest job took to be claimed.

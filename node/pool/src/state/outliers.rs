@@ -1,9 +1,11 @@
 //! Outlier detection: keeps a tool's work away from a worker in which it keeps raising.
 //!
 //! Such a worker fails quickly, so it is always free and would get almost everything. But exceptions may also come from bad
-//! inputs or a broken tool. So a *failing* worker is *ejected* only in favour of one that isn't failing, on any node, and
-//! at first only while that one has a free slot. Work waits for a busy one once successes there have confirmed the
-//! difference. An ejected worker gets occasional probes, and its first success clears it. It is never killed.
+//! inputs or a broken tool. So a *failing* worker is *ejected* only in favour of one that isn't failing, on any node. It gets
+//! probes with exponential backoff, and its first success clears it. It is never killed.
+//!
+//! The other workers may be stuck in long work. So until their successes have confirmed the difference, calls wait for them
+//! only briefly. Jobs can wait.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -17,25 +19,34 @@ use crate::connection::WorkerKey;
 use crate::state::worker::Streak;
 use crate::state::{State, Ticket, Worker};
 
-/// A worker is failing after this many consecutive exceptions of a tool, and confirmed as such after as many that each
-/// followed a success elsewhere.
+/// A worker is failing after this many consecutive exceptions of a tool. Where bad inputs are common, streaks end by
+/// themselves, and it takes twice the longest of those.
 const EXCEPTIONS_MIN: u32 = 5;
-/// The successes elsewhere between two probes, so that an ejected worker gets one call in twenty.
+const EXCEPTIONS_MAX: u32 = 20;
+/// The most successes elsewhere between two probes, so that an ejected worker gets one call in twenty. As many confirm it.
 const PROBE_SUCCESSES: u64 = 19;
 /// The longest time between two probes, in case the other workers don't take the work.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(300);
 
 impl Streak {
+    fn add_successes(&mut self, count: u64, now: Instant) {
+        if count > 0 {
+            self.successes += count;
+            self.evidence_at = now;
+        }
+    }
+
     fn is_probe_due(&self, now: Instant) -> bool {
         let (successes, time) = self.last_call;
-        self.successes >= successes + PROBE_SUCCESSES || now >= time + PROBE_INTERVAL_MAX
+        self.successes >= successes + successes.clamp(1, PROBE_SUCCESSES)
+            || now >= time + PROBE_INTERVAL_MAX
     }
 }
 
 impl Worker {
-    fn failing_streak(&self, tool: &str) -> Option<&Streak> {
+    pub(super) fn failing_streak(&self, tool: &str) -> Option<&Streak> {
         let streak = self.streaks.get(tool);
-        streak.filter(|streak| streak.exceptions >= EXCEPTIONS_MIN)
+        streak.filter(|streak| streak.exceptions >= streak.threshold)
     }
 }
 
@@ -44,7 +55,8 @@ impl Worker {
 pub(super) struct Alternatives<'a> {
     tool: &'a str,
     exist: bool,
-    have_free_slot: bool,
+    /// How long work may wait for their next success. None if it is a job, or they have a free slot.
+    wait_max: Option<Duration>,
 }
 
 impl Alternatives<'_> {
@@ -52,16 +64,35 @@ impl Alternatives<'_> {
     pub(super) fn eject(&self, worker: &Worker, now: Instant) -> bool {
         self.exist
             && worker.failing_streak(self.tool).is_some_and(|streak| {
-                let is_confirmed = streak.confirmations >= EXCEPTIONS_MIN;
-                (self.have_free_slot || is_confirmed) && !streak.is_probe_due(now)
+                let is_in_doubt = streak.successes < PROBE_SUCCESSES
+                    && self
+                        .wait_max
+                        .is_some_and(|wait| now >= streak.evidence_at + wait);
+                // A job that is being claimed will be the probe.
+                let takes_probe = streak.is_probe_due(now) && worker.reserved == 0;
+                !is_in_doubt && !takes_probe
             })
     }
 }
 
+/// What a worker is chosen for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Work {
+    Job,
+    Call,
+    /// A call that can't go to another node any more.
+    LocalCall,
+}
+
 impl Ticket {
-    /// Whether it can still go to another node.
-    pub(super) fn may_leave(&self) -> bool {
-        self.is_job() || self.call.refuse_if_busy || (self.call.may_move && !self.is_stream())
+    pub(super) fn work(&self) -> Work {
+        if self.is_job() {
+            Work::Job
+        } else if self.call.refuse_if_busy || (self.call.may_move && !self.is_stream()) {
+            Work::Call
+        } else {
+            Work::LocalCall
+        }
     }
 }
 
@@ -79,38 +110,40 @@ impl State {
         self.ready().filter(move |worker| worker.offers(tool))
     }
 
-    /// The alternatives among some workers of this node, and with `may_leave`, on other nodes.
+    /// The alternatives among some workers of this node, and on other nodes.
     pub(super) fn alternatives_among<'a, 'b>(
         &self,
         workers: impl Iterator<Item = &'b Worker>,
         tool: &'a str,
-        may_leave: bool,
+        work: Work,
     ) -> Alternatives<'a> {
         if !self.has_streaks() {
             return Alternatives::default();
         }
         let name = self.tracked_name(tool);
-        let elsewhere = self.elsewhere.get(name).filter(|_| may_leave);
-        let mut alternatives = Alternatives {
-            tool: name,
-            exist: elsewhere.is_some_and(|it| it.has_worker),
-            have_free_slot: elsewhere.is_some_and(|it| it.has_free_slot),
-        };
+        let elsewhere = self.elsewhere.get(name).filter(|_| work != Work::LocalCall);
+        let mut exist = elsewhere.is_some_and(|it| it.has_worker);
+        let mut have_free_slot = elsewhere.is_some_and(|it| it.has_free_slot);
         for worker in workers.filter(|worker| worker.failing_streak(name).is_none()) {
-            alternatives.exist = true;
-            alternatives.have_free_slot |= worker.free_for(tool) > 0;
+            exist = true;
+            have_free_slot |= worker.free_for(tool) > 0;
         }
-        alternatives
+        let wait_max = Duration::from_millis(self.settings.queue_timeout_ms / 2);
+        Alternatives {
+            tool: name,
+            exist,
+            wait_max: (work != Work::Job && !have_free_slot).then_some(wait_max),
+        }
     }
 
     /// The alternatives in the whole cluster.
-    pub(super) fn alternatives<'a>(&self, tool: &'a str) -> Alternatives<'a> {
-        self.alternatives_among(self.ready_for(tool), tool, true)
+    pub(super) fn alternatives<'a>(&self, tool: &'a str, work: Work) -> Alternatives<'a> {
+        self.alternatives_among(self.ready_for(tool), tool, work)
     }
 
     /// The free slots for a tool in workers that aren't ejected. None if all are, in favour of other nodes.
     pub(crate) fn usable_slots(&self, tool: &str, now: Instant) -> Option<usize> {
-        let alternatives = self.alternatives(tool);
+        let alternatives = self.alternatives(tool, Work::Call);
         let is_usable = |worker: &&Worker| !alternatives.eject(worker, now);
         let has_any = !alternatives.exist || self.ready_for(tool).any(|it| is_usable(&it));
         let usable = self.regular().filter(is_usable);
@@ -137,31 +170,38 @@ impl State {
     ) {
         let tool = self.tracked_name(tool);
         if result.success {
-            if let Some(tool) = self.tools.get_mut(tool) {
-                tool.successes += 1;
-            }
+            let mut ended = 0;
             for worker in self.workers.iter_mut().filter(|it| !it.streaks.is_empty()) {
                 if worker.key() == key {
-                    worker.streaks.remove(tool);
+                    ended = worker.streaks.remove(tool).map_or(0, |it| it.exceptions);
                 } else if let Some(streak) = worker.streaks.get_mut(tool) {
-                    streak.successes += 1;
+                    streak.add_successes(1, now);
                 }
             }
-        } else if let Some(worker) = self
+            if let Some(tool) = self.tools.get_mut(tool) {
+                tool.successes += 1;
+                tool.longest_streak = tool.longest_streak.max(ended);
+            }
+            return;
+        }
+        let longest = self.tools.get(tool).map_or(0, |tool| tool.longest_streak);
+        if let Some(worker) = self
             .worker_mut(key)
             .filter(|_| may_be_workers_fault(result))
         {
             let streak = worker.streaks.entry(tool.to_owned()).or_insert(Streak {
                 exceptions: 0,
-                confirmations: 0,
+                threshold: longest
+                    .saturating_mul(2)
+                    .clamp(EXCEPTIONS_MIN, EXCEPTIONS_MAX),
                 successes: 0,
-                successes_at_exception: 0,
+                evidence_at: now,
                 last_call: (0, now),
             });
-            let is_confirmed = streak.successes > streak.successes_at_exception;
-            streak.successes_at_exception = streak.successes;
             streak.exceptions = streak.exceptions.saturating_add(1);
-            streak.confirmations = streak.confirmations.saturating_add(is_confirmed.into());
+            if streak.exceptions == streak.threshold {
+                streak.evidence_at = now;
+            }
         }
     }
 
@@ -175,7 +215,7 @@ impl State {
     pub(crate) fn observe(&mut self, elsewhere: HashMap<String, Elsewhere>, now: Instant) {
         for (tool, streak) in self.workers.iter_mut().flat_map(|it| &mut it.streaks) {
             if let (Some(old), Some(new)) = (self.elsewhere.get(tool), elsewhere.get(tool)) {
-                streak.successes += new.successes.saturating_sub(old.successes);
+                streak.add_successes(new.successes.saturating_sub(old.successes), now);
             }
         }
         if !std::mem::replace(&mut self.elsewhere, elsewhere).is_empty() {
@@ -184,14 +224,19 @@ impl State {
     }
 
     /// What other nodes need for [`Self::observe`].
-    pub(crate) fn tool_health(&self) -> impl Iterator<Item = ToolHealth> {
-        self.tools.iter().filter_map(|(name, tool)| {
+    pub(crate) fn tool_health(&self, now: Instant) -> impl Iterator<Item = ToolHealth> {
+        self.tools.iter().filter_map(move |(name, tool)| {
             let is_failing = |worker: &Worker| worker.failing_streak(name).is_some();
-            let is_failing = self.ready().any(is_failing) && self.ready_for(name).all(is_failing);
-            (is_failing || tool.successes > 0).then(|| ToolHealth {
-                tool: name.clone(),
-                successes: tool.successes,
-                is_failing,
+            let has_failing = self.ready().any(is_failing);
+            (has_failing || tool.successes > 0).then(|| {
+                let alternatives = self.alternatives(name, Work::Call);
+                let ejected = self.regular().filter(|it| alternatives.eject(it, now));
+                ToolHealth {
+                    tool: name.clone(),
+                    successes: tool.successes,
+                    is_failing: has_failing && self.ready_for(name).all(is_failing),
+                    ejected_slots: ejected.map(|worker| worker.free() as u32).sum(),
+                }
             })
         })
     }
@@ -200,7 +245,7 @@ impl State {
     pub(crate) fn failing_tools(&self, worker: &Worker) -> Vec<String> {
         let is_outlier = |tool: &&String| {
             let streak = worker.failing_streak(tool);
-            streak.is_some_and(|it| it.successes > 0) && self.alternatives(tool).exist
+            streak.is_some_and(|it| it.successes > 0) && self.alternatives(tool, Work::Call).exist
         };
         worker.streaks.keys().filter(is_outlier).cloned().collect()
     }

@@ -117,11 +117,12 @@ impl Lane {
 /// The consecutive exceptions of one tool in one worker.
 pub(super) struct Streak {
     pub(super) exceptions: u32,
-    /// Those that followed a success elsewhere.
-    pub(super) confirmations: u32,
+    /// The worker is failing from this many on.
+    pub(super) threshold: u32,
     /// The tool's successes in other workers since the streak began.
     pub(super) successes: u64,
-    pub(super) successes_at_exception: u64,
+    /// When the latest of them came, or when the worker began failing.
+    pub(super) evidence_at: Instant,
     /// The successes and the time when the worker last got a call of the tool.
     pub(super) last_call: (u64, Instant),
 }
@@ -176,7 +177,7 @@ pub(crate) struct Worker {
     /// Number of its calls that are attempts of jobs or reservations.
     pub(crate) jobs: usize,
     /// Number of its reservations.
-    reserved: usize,
+    pub(super) reserved: usize,
     /// Whether it is the pool's extra worker, which runs only suspect jobs.
     pub(crate) is_quarantine: bool,
     /// Whether it has a job that must run alone.

@@ -92,6 +92,7 @@ impl State {
                 spec: spec.clone(),
                 average_us: previous.map_or(AVERAGE_US_DEFAULT, |tool| tool.average_us),
                 successes: previous.map_or(0, |tool| tool.successes),
+                longest_streak: 0,
                 prefetches_jobs: previous.is_some_and(|tool| tool.prefetches_jobs),
                 claim_time: Duration::ZERO,
                 claims_until: None,

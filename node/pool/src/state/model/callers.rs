@@ -64,7 +64,11 @@ impl World {
                 },
             )),
             Err(error) => {
-                assert!(user == "ann", "a call of {user} is rejected: {error}");
+                let is_full = matches!(error, CallError::QueueFull { .. });
+                assert!(
+                    user == "ann" || is_full,
+                    "a call of {user} is rejected: {error}"
+                );
                 self.open -= 1;
             }
         }

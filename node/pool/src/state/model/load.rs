@@ -18,7 +18,6 @@ impl World {
     /// A pool with a project's grace period, whose workers have just loaded.
     fn loaded(size: usize, slots: u32) -> Self {
         let seed = std::env::var("SNAKEPIT_SEED").map_or(1, |text| text.parse().unwrap());
-        println!("seed {seed}");
         let mut world = Self::new(seed, size, slots, false);
         Arc::make_mut(&mut world.state.settings).cancel_grace_ms = 30_000.into();
         while world.state.workers.len() < size {
@@ -65,7 +64,13 @@ impl World {
 
 #[test]
 fn overload_costs_only_the_excess() {
-    for (size, slots, calls) in [(1, 1, 400), (1, 2, 200), (3, 1, 100), (2, 4, 60)] {
+    for (size, slots, calls) in [
+        (1, 1, 400),
+        (1, 2, 200),
+        (3, 1, 100),
+        (2, 4, 60),
+        (1, 100, 12),
+    ] {
         for load in [1.5, 5.0] {
             for patience in [
                 Patience::Timeout(4 * CALL),
@@ -82,8 +87,7 @@ fn overload_costs_only_the_excess() {
                 let served = served.filter(|it| it.is_success() && it.time <= end);
                 let goodput = served.count() as f64 / world.capacity(time);
                 let case = format!("{size} x {slots} slots at {load} with {patience:?}");
-                println!("{case}: {goodput:.2}");
-                assert!(goodput >= 0.8, "{case}: {goodput}");
+                assert!(goodput >= 0.8, "seed {}, {case}: {goodput}", world.seed);
             }
         }
     }
@@ -156,19 +160,27 @@ fn a_sick_worker_gets_few_calls_until_it_recovers() {
 }
 
 #[test]
-fn a_sick_worker_gets_few_jobs() {
-    let mut world = World::loaded(4, 1);
-    let sick = world.state.workers[0].key();
-    world.sick.insert(sick);
-    let work = Work {
-        tool: Tool::Slow,
-        duration: CALL,
-        crashes: false,
-    };
-    (0..300).for_each(|_| world.add_job(ms(0), work, FOREVER));
-    world.run();
-    let jobs = world.state.workers[0].calls;
-    assert!(jobs < 30, "{jobs}");
+fn a_sick_worker_gets_little_of_a_burst() {
+    for (slots, duration, are_jobs) in [(1, CALL, true), (2, 50 * CALL, true), (2, CALL / 2, false)]
+    {
+        let mut world = World::loaded(3, slots);
+        let sick = world.state.workers[0].key();
+        world.sick.insert(sick);
+        let work = Work {
+            tool: Tool::Slow,
+            duration,
+            crashes: false,
+        };
+        for _ in 0..350 {
+            match are_jobs {
+                true => world.add_job(ms(0), work, FOREVER),
+                false => world.add_call(ms(0), "bob", work, None),
+            }
+        }
+        world.run();
+        let calls = world.state.workers[0].calls;
+        assert!(calls < 35, "{calls} with {slots} slots, jobs: {are_jobs}");
+    }
 }
 
 #[test]

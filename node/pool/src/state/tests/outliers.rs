@@ -29,11 +29,14 @@ impl Bench {
         self.update(|state, now| state.observe(reports, now));
     }
 
-    /// Whether the node asks for calls and jobs of the tool.
+    /// Whether the node asks for calls of the tool.
     fn is_serving(&self) -> bool {
         let load = self.state.load(1, false, "echo", self.now).unwrap();
-        assert_eq!(load.circuit_open, self.state.job_tools(self.now).is_empty());
         !load.circuit_open
+    }
+
+    fn takes_jobs(&self) -> bool {
+        !self.state.job_tools(self.now).is_empty()
     }
 }
 
@@ -41,22 +44,41 @@ impl Bench {
 fn a_failing_node_leaves_its_work_to_healthy_ones_except_for_probes() {
     let mut bench = Bench::new(1, 8, 8);
     bench.raise(5, &ToolError::default());
-    assert!(bench.state.tool_health().all(|it| it.is_failing));
+    assert!(bench.state.tool_health(bench.now).all(|it| it.is_failing));
     bench.observe(100, false, false);
-    assert!(bench.is_serving(), "the tool raises everywhere");
+    assert!(
+        bench.is_serving() && bench.takes_jobs(),
+        "the tool raises everywhere"
+    );
     bench.observe(100, true, false);
-    assert!(bench.is_serving(), "the inputs may have been bad");
+    assert!(!bench.is_serving() && !bench.takes_jobs());
+    assert!(
+        bench
+            .state
+            .tool_health(bench.now)
+            .all(|it| it.ejected_slots == 8)
+    );
+    bench.now += Duration::from_millis(bench.state.settings.queue_timeout_ms / 2);
+    assert!(
+        bench.is_serving(),
+        "the inputs may have been bad, and the others are stuck"
+    );
+    assert!(!bench.takes_jobs(), "jobs can wait");
     bench.observe(100, true, true);
     assert!(!bench.is_serving());
-    for successes in 101..=105 {
-        bench.observe(successes, true, false);
+    for successes in [101, 102, 104, 108, 116, 132] {
+        bench.observe(successes - 1, true, true);
+        assert!(!bench.is_serving());
+        bench.observe(successes, true, true);
+        assert!(bench.is_serving() && bench.takes_jobs(), "a probe is due");
         bench.raise(1, &ToolError::default());
     }
     let ((probe, _first), _second) = (bench.call(), bench.call());
-    bench.observe(123, true, false);
+    bench.observe(150, true, false);
+    bench.now += Duration::from_secs(6);
     assert!(!bench.is_serving(), "work waits for the healthy workers");
     assert_eq!(bench.next_calls(1), None);
-    bench.observe(124, true, false);
+    bench.observe(151, true, false);
     assert_eq!(bench.next_calls(1), Some(vec![probe]));
     assert!(!bench.is_serving(), "one probe at a time");
     bench.now += Duration::from_secs(300);

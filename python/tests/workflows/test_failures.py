@@ -120,6 +120,10 @@ def test_a_validation_error_keeps_its_details():
         subprocess.CalledProcessError(1, ["mysql", "-phunter2"], stderr="password: hunter2"),
         subprocess.CalledProcessError(1, ("mysql", "-phunter2")),
         subprocess.CalledProcessError(1, "PIN=hunter2 pay"),
+        subprocess.CalledProcessError(1, "pay 'hunter2'"),
+        subprocess.CalledProcessError(1, ["pay hunter2"]),
+        subprocess.CalledProcessError(1, b"pay hunter2"),
+        RuntimeError("Command ['mysql', '-phunter2'] returned non-zero exit status 1."),  # Python 3.15
         subprocess.TimeoutExpired("pay \\\n'hunter2'", 1),
         ExceptionGroup("token=hunter2", [KeyError("token=hunter2")]),
     ],

@@ -32,8 +32,13 @@ _ECHOES: Final = (
     # subprocess
     re.compile(r"(CalledProcessError\(-?\d++, |TimeoutExpired\()[\[(\"'].*"),
     re.compile(
-        r"(?s)(Command '(?:[\[(][^\s,]{0,300}+, |[\w./-]++ |(?!\[?'?[\w./-]++')))(?:(?!Command ').)+?"
+        r"(?s)(Command '(?:[\[(][^\s,]{0,300}+, |[\w./-]++ |(?!\[?'?[\w./-]++'[\] ])))(?:(?!Command ').)+?"
         r"(?=\]?' (?:returned non-zero|timed out|died with))"
+    ),
+    # Since Python 3.15, this message has the command's `repr`.
+    re.compile(
+        r"(?s)(Command (?=[\[(\"]|b[\"'])(?:[\[(][^\s,]{0,300}+, |\"[\w./-]++ |(?!\[?b?'[\w./-]++')))"
+        r"(?:(?!Command (?:[\[(\"]|b[\"'])).)+?(?=[\]\"]? returned non-zero)"
     ),
 )
 

@@ -114,6 +114,14 @@ def test_requests_are_skipped_during_a_refresh(client, session, effects):
     wait_until(lambda: client.call("request_refresh", session).value)
     wait_for_jobs(session)
     assert len(lines(effects / "refresh")) == 2
+    (effects / "refresh").unlink()
+
+
+def test_requests_resume_after_all_jobs_were_cancelled(client, session, effects):
+    session["refreshing_until"] = 1.0
+    assert client.call("request_refresh", session).value
+    wait_for_jobs(session)
+    (effects / "refresh").unlink()
 
 
 def test_each_customer_has_their_own_pace(client, session, effects):
@@ -125,15 +133,26 @@ def test_each_customer_has_their_own_pace(client, session, effects):
     assert (third - second).total_seconds() == pytest.approx(60, abs=0.01)
 
 
-def test_a_launched_run_outlives_a_change_of_its_schedule(session, recipes, effects):
+def test_each_month_is_billed_once_while_the_billing_day_changes(session, recipes, effects):
+    def launch_on(month, day):
+        due = datetime(2026, month, day, 6, tzinfo=UTC)
+        session.submit("launch_billing", start_at=due).result(timeout_s=WAIT_S)
+        return sorted(job.name for job in session.jobs(tool="bill"))
+
     (effects / "hold-invoice").touch()
-    recipes.set_billing_day(session, 1)
-    session.submit("launch_billing", start_at=datetime(2026, 3, 1, 6, tzinfo=UTC)).result(timeout_s=WAIT_S)
-    wait_until(lambda: lines(effects / "invoice"))
-    recipes.set_billing_day(session, 15)
+    recipes.set_billing_day(session, 5)
+    assert (launch_on(1, 4), launch_on(1, 5)) == ([], ["bill-2026-01"])
+    recipes.set_billing_day(session, 20)
     (effects / "hold-invoice").unlink()
-    session.job("bill-20260301T0600").result(timeout_s=WAIT_S)
-    assert session.job("billing").status().due_at.day == 15
+    session.job("bill-2026-01").result(timeout_s=WAIT_S)
+    launch_on(1, 20)
+    recipes.set_billing_day(session, 31)
+    launch_on(2, 28)
+    assert len(launch_on(3, 10)) == 2
+    recipes.set_billing_day(session, 5)
+    assert launch_on(3, 11) == ["bill-2026-01", "bill-2026-02", "bill-2026-03"]
+    session.job("bill-2026-03").result(timeout_s=WAIT_S)
+    assert len(lines(effects / "invoice")) == 3
 
 
 def test_workflows_share_a_limited_tool(session):
@@ -149,14 +168,19 @@ def test_a_webhook_arrives_early_and_twice(client, session, recipes, effects):
         recipes.on_webhook(client, *lines(effects / "render")[0].split(), url)
     (effects / "hold-render").unlink()
     assert job.result(timeout_s=WAIT_S) == "first"
+    job = session.submit("render")
+    wait_until(lambda: len(lines(effects / "render")) == 2)
+    recipes.on_webhook(client, *lines(effects / "render")[1].split(), "third")
+    assert job.result(timeout_s=WAIT_S) == "third"
 
 
 def test_each_request_gets_its_reply(session, recipes):
-    job = session.submit("auction", job_name="auction")
-    assert [recipes.place_bid(session, amount) for amount in (5, 3, 8)] == [True, False, True]
-    assert list(session.keys()) == ["bids"]
-    job.cancel()
-    assert not recipes.place_bid(session, 9)
+    for lot in "ab":
+        recipes.open_auction(session, lot)
+        assert [recipes.place_bid(session, lot, amount) for amount in (5, 3, 8)] == [True, False, True]
+    assert list(session.keys()) == ["bids-a", "bids-b"]
+    session.job("auction-a").cancel()
+    assert not recipes.place_bid(session, "a", 9)
 
 
 def test_a_step_reports_all_its_progress(session):

@@ -1,12 +1,12 @@
-"""Runs the patterns that the workflow guide defines without submitting them."""
+"""Runs the patterns that the workflow guide only defines, and the README's workflow twice."""
 
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from snakepit import LocalCluster
-from tests.manual.examples import Block, examples_of
+from snakepit import LocalCluster, testing
+from tests.manual.examples import Block, examples_of, read
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import wait_until
 
@@ -35,9 +35,11 @@ def test_patterns(tmp_path: Path, examples: list[Block]) -> None:
 
         shop.submit("remind", customers=["ann"], at=datetime.now(UTC) + timedelta(seconds=2)).result()
 
-        rental = shop.submit("rent")
-        shop["returned"] = True
-        rental.result()
+        for rental in (client.create_session("rental-1"), client.create_session("rental-2")):
+            job = rental.submit("rent")
+            wait_until(lambda job=job: job.status().state == "waiting")
+            rental["returned"] = True
+            job.result()
 
         shop.submit("track")
         shop["parcel"] = "ZX81"
@@ -45,7 +47,19 @@ def test_patterns(tmp_path: Path, examples: list[Block]) -> None:
     assert sent.read_text().splitlines() == [
         "a review is waiting",
         "ann, your cart is waiting",
-        "our terms",
-        "unlock the bike",
-        "lock the bike",
+        *["our terms", "unlock the bike", "lock the bike"] * 2,
     ]
+
+
+def test_each_payment_needs_its_own_confirmation(tmp_path: Path) -> None:
+    [code] = [block.text for block in read("README.md") if "@workflow" in block.text]
+    (tmp_path / "wallet_tools.py").write_text(code)
+    manifest = tmp_path / "pyproject.toml"
+    manifest.write_text('[project]\nname="shop"\n[tool.snakepit]\nadapter="wallet_tools"')
+    with testing.connect(project=tmp_path) as client:
+        wallet = client.create_session("wallet")
+        for payment, credit in [("p1", 60), ("p2", 120)]:
+            job = wallet.submit("top_up", payment=payment, amount=60)
+            assert job.status().state == "waiting"
+            wallet[f"confirmed-{payment}"] = True
+            assert job.result() == credit

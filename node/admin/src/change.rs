@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::{problems, status};
 
 /// Pause between two requests.
-pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(100);
+const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// Wait until a new node answers, and return its entry for the cluster.
 pub async fn new_member(client: &Client, endpoint: &Endpoint, deadline: Instant) -> Result<Member> {

@@ -123,7 +123,7 @@ def test_a_job_that_crashes_shared_workers_spares_the_last_one(deployer: Deploye
         wait_until(lambda: len(states()) == 1)
         for _ in range(20):
             assert client.call("predict", text="hello", seconds=0.1).value is False
-        assert poison.status().attempts == 2
+        assert poison.status().attempt == 2
 
 
 @pytest.mark.parametrize("as_jobs", [False, True], ids=["calls", "jobs"])

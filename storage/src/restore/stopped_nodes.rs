@@ -146,7 +146,10 @@ impl StoppedNode {
 
 /// The usual remedy for a damaged state needs a quorum, which those who restore don't have.
 fn with_remedy(error: io::Error, data: &DataDir) -> io::Error {
-    if error.kind() != ErrorKind::InvalidData {
+    if matches!(
+        error.kind(),
+        ErrorKind::Unsupported | ErrorKind::PermissionDenied
+    ) {
         return error;
     }
     let message = format!(

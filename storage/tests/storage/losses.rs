@@ -337,7 +337,8 @@ fn without_a_mark_only_applied_entries_without_a_vote_are_refused() {
 
 #[test]
 fn a_reinstated_log_keeps_its_intact_part_and_a_vote() {
-    let damages: [(fn(&Path), usize); 4] = [
+    type Damage = fn(&Path);
+    let damages: [(Damage, usize); 4] = [
         (|raft| shorten(&wal(raft), |bytes| bytes / 2), 4),
         (|raft| fs::remove_file(wal(raft)).unwrap(), 0),
         (|raft| fs::remove_file(raft.join("CURRENT")).unwrap(), 0),

@@ -227,9 +227,9 @@ fn the_remedies_work_for_a_local_cluster() {
 
     lose_log("1");
     lose_log("2");
+    sandbox.succeed(&["cluster", "down"]);
     let (_, error) = sandbox.fail(&["cluster", "replace", "2", "--wait", "1s"]);
     assert!(error.contains("node 2 was not replaced"), "{error}");
-    sandbox.succeed(&["cluster", "down"]);
     let (_, error) = sandbox.fail(&["cluster", "up", "--detach"]);
     assert!(error.contains(LOST), "{error}");
     let warnings = up(&restored, &["--from", text(sandbox.dir.path())]);

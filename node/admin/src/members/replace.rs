@@ -1,9 +1,9 @@
 //! Replaces a node with a new one.
 
-use snakepit_client::{Client, Endpoint, Member, StatusResponse};
+use snakepit_client::{Client, Endpoint, Member};
 use snakepit_local::{Layout, NodeRecord, Record, lock, settings, spawn, stop};
 use snakepit_report::{Error, Result, failed, tell};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Members;
 use crate::change;
@@ -44,10 +44,11 @@ impl Members<'_> {
             None => self.connect.client_of(&record)?,
         };
         // The new node of an interrupted command may be needed for a quorum.
-        let highest_id = match record.nodes.iter().any(|node| node.replaces == Some(lost)) {
-            true => 0,
-            false => self.wait_for_leader(others, lost).await?.highest_node_id,
-        };
+        if record.nodes.iter().all(|node| node.replaces != Some(lost)) {
+            self.check_quorum(&others, lost).await?;
+        }
+        let status = others.with_timeout(STATUS_TIMEOUT).status().await;
+        let highest_id = status.map_or(0, |status| status.highest_node_id);
         let (record, node) = prepare(layout, lost, highest_id)?;
         let client = self.client_of_others(&record, node.id)?;
         if node.running().is_none() {
@@ -80,23 +81,22 @@ impl Members<'_> {
     }
 
     /// Without a quorum, the replacement would fail after it has taken the place of a node that may still be repaired.
-    async fn wait_for_leader(&self, others: Client, lost: u64) -> Result<StatusResponse> {
-        let (others, deadline) = (
-            others.with_timeout(STATUS_TIMEOUT),
-            Instant::now() + self.wait,
-        );
-        loop {
-            match others.leader_status().await {
-                Ok(status) if status.role == "leader" => return Ok(status),
-                _ if Instant::now() < deadline => sleep(change::RETRY_AFTER).await,
-                _ => {
-                    let message =
-                        format!("node {lost} was not replaced, because the cluster has no leader");
-                    return Err(Error::unavailable(message).hint(
-                        "start a quorum of the nodes; if their data is damaged, stop all of them, and restore it with `snakepit cluster up --dir NEW --from DIR`",
-                    ));
-                }
+    async fn check_quorum(&self, others: &Client, lost: u64) -> Result {
+        // Any linearizable read will do, whether it finds something or not.
+        match others
+            .clone()
+            .with_timeout(self.wait)
+            .get_session("default")
+            .await
+        {
+            Err(error) if error.is_outage() => {
+                let message =
+                    format!("node {lost} was not replaced, because the cluster has no quorum");
+                Err(Error::unavailable(message).hint(
+                    "start the other nodes; if their data is damaged too, stop all of them, and restore it with `snakepit cluster up --dir NEW --from DIR`",
+                ))
             }
+            _ => Ok(()),
         }
     }
 

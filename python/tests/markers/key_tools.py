@@ -41,6 +41,23 @@ def notify(webhook: SecretStr) -> None:
     raise ConnectionError(urlsplit(webhook.get_secret_value()).path, problem)
 
 
+SUFFIXED = ("SECRET_KEY_BASE", "VAULT_SECRET_ID", "STRIPE_KEY_EU")
+
+
+class Rejected(Exception):
+    pass
+
+
+@step(retries=0)
+def keeps_keys() -> None:
+    error = Rejected()
+    error.sent = [os.environ[name] for name in (*SUFFIXED, "ALERTS_WEBHOOK_URL", "REDIS_URL")]
+    # A library's exception loses guessed keys too, also as a cause.
+    cause = subprocess.SubprocessError()
+    cause.body = os.environ["SHOP_TOKEN_BACKUP"]
+    raise error from cause
+
+
 @tool
 def dump() -> None:
     pem = ["-----BEGIN PRIVATE KEY-----", mark("key_in_pem"), "-----END PRIVATE KEY-----"]
@@ -68,6 +85,9 @@ def leaks(session: Session) -> None:
     os.environ.update(SHOP_KEY=mark("key_in_environment"), CACHE_KEY="products-2027")
     os.environ["ALERTS_WEBHOOK_URL"] = f"https://chat.test/hooks/{mark('key_in_webhook_variable')}"
     os.environ["REDIS_URL"] = f"redis://:{mark('key_in_url_variable')}@db"
+    os.environ.update({name: mark(f"key_in_{name.lower()}") for name in (*SUFFIXED, "SHOP_TOKEN_BACKUP")})
+    with contextlib.suppress(Rejected):
+        keeps_keys()
     for name in ("child", "dump"):
         with contextlib.suppress(ToolError):
             session.submit(name).result()

@@ -8,7 +8,7 @@ from operator import setitem
 import pydantic
 import pytest
 
-from snakepit import Session, current_job, sleep, step, testing, tool, workflow
+from snakepit import Session, current_job, errors, sleep, step, testing, tool, workflow
 
 pytestmark = pytest.mark.filterwarnings("ignore:the workflow ")
 
@@ -121,6 +121,90 @@ def test_a_known_secret_inside_an_own_attribute_causes_a_warning(monkeypatch):
             use(error.target)
 
     assert "passes Moved.target" in reason(handler)
+
+
+KEY = "a1b2c3d4e5f6a7b8"
+
+
+def handled(value):
+    """What a handler that only compares an own attribute gets, and the job's status."""
+    seen = []
+
+    @step(retries=0)
+    def fetch():
+        error = Moved()
+        error.target = value
+        raise error
+
+    def handler(*_):
+        try:
+            fetch()
+        except Moved as error:
+            seen.append(error.target)
+
+    status = reason(handler)
+    return seen[0], status
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "attribute"),
+    [
+        ("PASSWORD_RESET_TEMPLATE", f"d-{KEY}", f"d-{KEY}"),
+        ("PASSWORD_RESET_TEMPLATE_EU", f"d-{KEY}", f"d-{KEY}"),
+        ("TOKEN_MODEL", "meta-llama/Llama-3.1-8B-Instruct", "meta-llama/Llama-3.1-8B-Instruct"),
+        ("TOKEN_ENDPOINT", f"https://login.test/{KEY}/token", f"https://login.test/{KEY}/token"),
+        ("KMS_KEY_ALIAS", f"alias/{KEY}", f"alias/{KEY}"),
+        ("WEBHOOK_BASE", "https://shop.test/api/2024-01/orders", "/api/2024-01/orders/17"),
+    ],
+)
+def test_a_guess_leaves_an_own_attribute_alone(monkeypatch, name, value, attribute):
+    monkeypatch.setenv(name, value)
+    seen, status = handled(attribute)
+    assert seen == attribute
+    assert "warning" not in status
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        *((name, KEY) for name in ("SHOP_KEY", "API_KEY_SHOP", "DB_PASSWORD_PROD", "TOKEN_US_EAST_1")),
+        *((name, KEY) for name in ("STRIPE_KEY_DE", "TOKEN_US_WEST2", "TOKEN_READ_PROD", "KEY_PRD_READER")),
+        ("REDIS_URL", f"redis://:{KEY}@db"),
+        ("ALERTS_WEBHOOK", f"https://chat.test/hooks/{KEY}"),
+    ],
+)
+def test_a_redacted_own_attribute_causes_a_warning_even_if_it_is_only_compared(monkeypatch, name, value):
+    monkeypatch.setenv(name, value)
+    with pytest.warns(RuntimeWarning, match="gets Moved.target"):
+        seen, status = handled([f"/hooks/{KEY}"])
+    assert seen == ["/hooks/***"]
+    assert "gets Moved.target" in status
+
+
+def test_so_does_a_secret_beside_an_exception_or_a_value_that_cannot_be_stored(monkeypatch):
+    monkeypatch.setenv("SHOP_KEY", KEY)
+    assert "gets Moved.target" in handled([KEY, ValueError()])[1]
+    assert "gets Moved.target" in handled({"file": object(), "password": "hunter2"})[1]
+    assert "gets Moved.target" not in handled({"file": object(), "tries": 2})[1]
+
+
+@pytest.mark.parametrize("has_context", [False, True])
+def test_only_an_own_message_without_a_context_keeps_its_link(has_context):
+    def confirm():
+        error = Moved("confirm at this URL: https://shop.test/confirm?order=17")
+        error.__context__ = KeyError() if has_context else None
+        raise error
+
+    @workflow
+    def run():
+        in_step()
+
+    in_step = step(retries=0)(confirm)
+    with testing.connect([run, tool(confirm)]) as client:
+        for name in ("run", "confirm"):
+            with pytest.raises(errors.ToolError) as caught:
+                client.submit(name).result()
+            assert ("?order=17" in caught.value.message) != has_context
 
 
 def test_catching_only_the_base_class_ends_the_warning():

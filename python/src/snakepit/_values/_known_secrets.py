@@ -25,6 +25,14 @@ _SUFFIXED_VARIABLE: Final = re.compile(
     r"(?i)(?:^|(?<!public)_)(?:(?:api)?key|token|secret|password)_"
     r"(?!(?:.*_)?(?:id|name|arn|file|path|url|uri|address|prefix|version)(?![a-z]))|secret_id$"
 )
+_STAGE_OR_REGION: Final = (
+    r"(?:_(?:(?:pre)?prod(?:uction)?|prd|live|test|stag(?:e|ing)|stg|dev(?:elopment)?|sandbox|uat|old|new"
+    r"|[a-z]{2}|usa|europe|asia|apac|emea|north|south|(?:north|south)?(?:east|west)|central|(?=\d))\d*+)"
+)
+# Other suffixes often name an ordinary setting, as in `PASSWORD_RESET_TEMPLATE`.
+_CERTAIN_SUFFIX: Final = re.compile(
+    rf"(?i)secret|api_?key|(?:key|token|password)(?:(?:_[a-z]+)?{_STAGE_OR_REGION}+|{_STAGE_OR_REGION}+_[a-z]+)$"
+)
 # Unlike a word, a number or a path, this doesn't occur in other text by chance.
 _DISTINCTIVE: Final = re.compile(r"(?=.*\d)(?=.*[A-Za-z])(?!/|[\w.~/-]*\.[a-z]{2,7}$)[^\s\"\\]{12,}")
 # Unlike a region, a model or an API version.
@@ -40,9 +48,9 @@ _by_call: Final[WeakValueDictionary[int, set[str]]] = WeakValueDictionary()
 
 
 class _Environment:
-    """The variables at the last search, and the keys among them."""
+    """The variables at the last search, and the keys among them, each with whether it is certainly one."""
 
-    cache: tuple[object, list[str]] = (None, [])
+    cache: tuple[object, dict[str, bool]] = (None, {})
 
 
 def is_secret(value: object) -> bool:
@@ -72,7 +80,16 @@ def hide(text: str, secrets: set[str] | None = None) -> str:
 
 def hide_distinctive(text: str) -> str:
     """Hide only what can't be a name or a number, so that JSON keeps its structure."""
-    return _hide(text, [it for it in _known(None) if _DISTINCTIVE.fullmatch(it) or _PATH.fullmatch(it)])
+    return _hide(text, list(filter(_is_distinctive, _known(None))))
+
+
+def hide_certain(text: str) -> str:
+    """The same without guesses, for data that the program continues with."""
+    secrets = set() if (call := current.get()) is None else call.secrets
+    # A secret URL's path may be an ordinary route. Its generated segments are known by themselves.
+    paths = {key for secret in secrets for key in _url_keys(secret) if key.startswith("/")}
+    certain = {key for key, is_certain in _environment_keys().items() if is_certain} | (secrets - paths)
+    return _hide(text, [it for it in _known(None) if it in certain and _is_distinctive(it)])
 
 
 def hide_in_log(text: str) -> str:
@@ -103,6 +120,10 @@ def _hide(text: str, known: list[str]) -> str:
     return text
 
 
+def _is_distinctive(secret: str) -> bool:
+    return bool(_DISTINCTIVE.fullmatch(secret) or _PATH.fullmatch(secret))
+
+
 def _known(secrets: set[str] | None) -> list[str]:
     if secrets is None and (call := current.get()) is not None:
         secrets = call.secrets
@@ -110,27 +131,34 @@ def _known(secrets: set[str] | None) -> list[str]:
     return sorted([*_environment_keys(), *(secrets or ())], key=len, reverse=True)
 
 
-def _environment_keys() -> list[str]:
+def _environment_keys() -> dict[str, bool]:
     # Iterating over `os.environ` decodes every variable. Comparing its dict is far cheaper.
     variables = getattr(os.environ, "_data", os.environ)
     searched, keys = _Environment.cache
     if variables != searched:
         searched = dict(variables)
-        keys = [key for name in os.environ for key in _variable_keys(name, os.environ.get(name, "").strip())]
+        found = [it for name in os.environ for it in _variable_keys(name, os.environ.get(name, "").strip())]
+        # If two variables have the same key, the certain one comes last.
+        keys = dict(sorted(found))
         _Environment.cache = (searched, keys)
     return keys
 
 
-def _variable_keys(name: str, value: str) -> list[str]:
-    keys = _url_password(value)
+def _variable_keys(name: str, value: str) -> Iterator[tuple[str, bool]]:
+    """The keys in a variable, and whether each is certainly one."""
+    yield from ((password, True) for password in _url_password(value))
     if _VARIABLE.search(name):
         unquoted = re.sub(r'["\\]', "", value)
-        is_key = not _PUBLIC_VARIABLE.search(name) and bool(_DISTINCTIVE.fullmatch(unquoted))
+        is_key = is_certain = not _PUBLIC_VARIABLE.search(name) and bool(_DISTINCTIVE.fullmatch(unquoted))
     else:
         is_key = bool(_SUFFIXED_VARIABLE.search(name)) and _is_generated(value)
-    if is_key or "WEBHOOK" in name.upper():
-        keys += [key for key in _url_keys(value) if not _PATH_OF_WORDS.fullmatch(key)]
-    return [*_spellings(value), *keys] if is_key else keys
+        is_certain = is_key and bool(_CERTAIN_SUFFIX.search(name))
+    if is_key:
+        yield from ((spelling, is_certain) for spelling in _spellings(value))
+    is_webhook = "WEBHOOK" in name.upper()
+    for key in _url_keys(value) if is_key or is_webhook else ():
+        if not _PATH_OF_WORDS.fullmatch(key):
+            yield key, (is_certain or is_webhook) and not key.startswith("/")
 
 
 def _spellings(secret: str) -> set[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from snakepit._own_code import is_own
 from snakepit._values._known_secrets import HIDDEN, hide
 from snakepit._values._redaction import URL_PASSWORD, keeping_json, redact, redact_message, redact_strictly
 
@@ -43,19 +44,27 @@ _ECHOES: Final = (
 )
 
 
-def scrub(text: str) -> str:
-    """A message or a traceback without secrets and quoted requests."""
-    return keeping_json(_scrub, text)
+def scrub(text: str, error: BaseException | None = None) -> str:
+    """A message or a traceback without secrets and quoted requests. Pass `error` if it is its message."""
+    return keeping_json(lambda part: _scrub(part, error), text)
 
 
-def scrub_job_error(text: str) -> str:
+def scrub_job_error(text: str, error: BaseException | None = None) -> str:
     """The same for a job's error, which also loses the remarks about a secret."""
-    return keeping_json(lambda part: redact_strictly(redact(_scrub(part))), text)
+    return keeping_json(lambda part: redact_strictly(redact(_scrub(part, error))), text)
 
 
-def _scrub(text: str) -> str:
+def _may_quote_library(error: BaseException | None) -> bool:
+    if error is None or error.__cause__ is not None or error.__context__ is not None:
+        return True
+    # A subclass of a library's exception may inherit its message.
+    bases = [base.__module__ for base in type(error).__mro__[1:] if base.__module__ != "builtins"]
+    return not all(map(is_own, [type(error).__module__, *bases]))
+
+
+def _scrub(text: str, error: BaseException | None) -> str:
     # A pattern could remove a part of a secret, and leave the rest unrecognisable.
     text = hide(text)
-    for pattern in (URL_PASSWORD, *_ECHOES):
+    for pattern in (URL_PASSWORD, *(_ECHOES if _may_quote_library(error) else ())):
         text = pattern.sub(rf"\1{HIDDEN}", text)
     return redact_message(text)

@@ -18,8 +18,6 @@ from snakepit._tools._callables import take_places
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _trace_context
 from snakepit._values import _encoding, _tool_errors
-from snakepit._values._redaction import redact
-from snakepit._values._scrubbing import scrub_job_error
 from snakepit.errors import Exhausted, Invalid
 from snakepit.worker._calls import _failure_log, _outcome, _subjects
 from snakepit.worker._calls._callbacks import Callbacks
@@ -326,8 +324,8 @@ def _exception_result(invocation: Invocation, error: BaseException, start_ns: in
         # This needs the whole traceback, which the result shortens.
         step = failed_step(error)
     # The event log keeps a job's error.
-    redactor = redact if invocation.job is None else scrub_job_error
-    result = _outcome.exception_result(invocation.sequence, error, start_ns, redactor)
+    is_logged = invocation.job is not None
+    result = _outcome.exception_result(invocation.sequence, error, start_ns, is_logged=is_logged)
     if invocation.rejected_arguments:
         result.error.details.update(_tool_errors.REJECTED_ARGUMENTS)
     if invocation.job is not None:

@@ -14,6 +14,7 @@ from snakepit._proto.snakepit_bridge_pb2 import ToolError
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._values import _encoding, _tool_errors
 from snakepit._values._redaction import redact
+from snakepit._values._scrubbing import scrub_job_error
 from snakepit.errors import SnakepitError
 from snakepit.worker._runtime._tracebacks import format_error, shorten_part
 
@@ -51,9 +52,10 @@ def value_result(
 
 
 def exception_result(
-    sequence: int, error: BaseException, start_ns: int, redactor: Callable[[str], str] = redact
+    sequence: int, error: BaseException, start_ns: int, *, is_logged: bool = False
 ) -> Result:
     """The result for an exception: type, message, hint, and the traceback without frames of the runtime."""
+    redactor: Callable[[str], str] = scrub_job_error if is_logged else redact
     if isinstance(error, SnakepitError):
         shorten(error)
     lines = format_error(error)
@@ -67,9 +69,10 @@ def exception_result(
         lines = [shorten_part(redactor(line[: 2 * TEXT_CHARS_MAX])) for line in lines]
     # A single part contains only the message.
     trace = "".join(lines) if len(lines) > 1 else ""
-    result = error_result(
-        sequence, type(error).__qualname__, _text(error), start_ns, trace, redactor=redactor
-    )
+    message = _text(error)[: 2 * TEXT_CHARS_MAX]
+    result = error_result(sequence, type(error).__qualname__, message, start_ns, trace, redactor=redactor)
+    if is_logged:
+        result.error.message = _clean(scrub_job_error(message, error)[:TEXT_CHARS_MAX])
     with contextlib.suppress(BaseException):
         _tool_errors.explain(result.error, error)
     return result

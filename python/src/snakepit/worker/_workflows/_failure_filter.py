@@ -61,7 +61,7 @@ def keep(error: BaseException, message: str, name: str, value: Any) -> Any:
         return _map(value, _scrub_item)
     # A built-in exception has only the attributes that the program gave it.
     if is_own(module) or isinstance(error, SnakepitError) or (name and module == "builtins"):
-        return scrub(value) if not name and type(value) is str else value
+        return scrub(value, error) if not name and type(value) is str else value
     if module == "builtins" and isinstance(value, dict):
         # Programs report problems by field, as in `ValueError({"password": "too short"})`.
         return _map(value, lambda item: hide(item) if _is_prose(item) else _if_shown(item, message), message)

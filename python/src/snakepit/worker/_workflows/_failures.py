@@ -65,8 +65,10 @@ class LostClass(NamedTuple):
 
 def describe(error: BaseException, depth: int = 0) -> Stored:
     """The stored form."""
-    message = message_of(error, scrub)
+    message = message_of(error, lambda text: scrub(text, error))
     stored: Stored = {"message": message, "attributes": {}}
+    if is_own(type(error).__module__):
+        stored["is_own"] = True
 
     def as_text(value: Any) -> Stored:
         text = message_of(value, scrub)
@@ -169,7 +171,10 @@ def _encode_member(error: BaseException, message: str, name: str, value: Any, de
         encoded = _encode(kept, depth)
         if encoded is None and isinstance(kept, dict | list | tuple | set):
             # Beside a file or a client, there are often the headers of a request.
-            encoded = _encode(redact_value(_encodable(kept, depth)), depth)
+            rest = _encodable(kept, depth)
+            encoded = _encode(redact_value(rest), depth)
+            if encoded and encoded != _encode(rest, depth):
+                encoded["is_redacted"] = True
         if encoded and (kind := _HEADER_MAPS.get(type(value).__name__)):
             encoded["headers"] = kind
             _decode(encoded)

@@ -30,6 +30,10 @@ _REMOVED: Final = (
     "but the stored exception has lost that value; "
     "hint: catch it in the step, and return what the workflow needs"
 )
+_REDACTED: Final = (
+    f"in which a likely secret was replaced with {HIDDEN}; "
+    "hint: keep secrets out of exceptions, or catch it in the step"
+)
 
 
 class Losses:
@@ -64,6 +68,8 @@ class Losses:
             elif self._read_by_code([label]):
                 # Nothing would tell this None from any other.
                 warn_of_loss(self._invocation, f"reads {label}, {_REMOVED}")
+        for label in _redacted_attributes(stored):
+            warn_of_loss(self._invocation, f"gets {label}, {_REDACTED}")
         for lost in _failures.lost_classes(stored):
             if not self._expects(lost):
                 warn_of_loss(self._invocation, lost.explain())
@@ -116,6 +122,14 @@ def _hidden_attributes(error: BaseException) -> Iterator[str]:
                 yield _label(error, name)
             elif isinstance(item, BaseException) and item is not error:
                 yield from _hidden_attributes(item)
+
+
+def _redacted_attributes(stored: _failures.Stored) -> Iterator[str]:
+    """Those of the program's own exceptions, also in causes and groups. A handler may only compare them."""
+    for part in nested(stored):
+        if isinstance(part, dict) and part.get("is_own") is True:
+            kind = part.get("lost_class") or part["class"].rpartition(":")[2]
+            yield from (f"{kind}.{name}" for name in part.get("redacted", ()))
 
 
 def _label(error: BaseException, attribute: str) -> str:

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._values import _tool_values
-from snakepit._values._known_secrets import HIDDEN, hide_distinctive
+from snakepit._values._known_secrets import HIDDEN, hide_certain, hide_distinctive
 from snakepit._values._scrubbing import scrub
 from snakepit.errors import DataLoss, Exhausted, SnakepitError, Unavailable
 from snakepit.worker._runtime._tracebacks import format_error
@@ -47,14 +47,46 @@ def failure(error: BaseException, retry: Retry | None = None, *, with_traceback:
     if with_traceback:
         stored["traceback"] = scrub("".join(format_error(error)))[-_TRACEBACK_CHARS_MAX:]
     summary = f"{type(error).__name__}: {stored['message']}"
-    for name, encoded in stored["attributes"].items():
-        if "snapshot" in encoded and hide_distinctive(encoded["snapshot"]) != encoded["snapshot"]:
-            stored.setdefault("incomplete", []).append(name)
-    data = hide_distinctive(json.dumps(stored))
-    for credential in credentials(error):
-        summary = summary.replace(credential, HIDDEN)
-        data = data.replace(credential, HIDDEN)
-    return Outcome("raised", Recorded(encode(summary[:PREVIEW_BYTES_MAX]), data.encode()), retry=retry)
+    keys = credentials(error)
+    data = json.dumps(_hide_secrets(stored, keys))
+    summary = _without(keys, summary)[:PREVIEW_BYTES_MAX]
+    return Outcome("raised", Recorded(encode(summary), data.encode()), retry=retry)
+
+
+def _without(keys: set[str], text: str) -> str:
+    for key in keys:
+        text = text.replace(key, HIDDEN)
+    return text
+
+
+def _hide_secrets(part: Any, keys: set[str], *, is_own: bool = False) -> Any:
+    """Clean a part of a stored exception. No guess may change the program's own attributes."""
+    if isinstance(part, list | tuple):
+        return [_hide_secrets(item, keys, is_own=is_own) for item in part]
+    if isinstance(part, str):
+        return _without(keys, hide_distinctive(part))
+    if not isinstance(part, dict):
+        return part
+    if is_own and isinstance(part.get("snapshot"), str):
+        return part | {"snapshot": _without(keys, hide_certain(part["snapshot"]))}
+    if not (isinstance(part.get("class"), str) and isinstance(part.get("attributes"), dict)):
+        return {
+            _hide_secrets(name, keys): _hide_secrets(it, keys, is_own=is_own) for name, it in part.items()
+        }
+    is_own = "is_own" in part
+    cleaned = {
+        name: _hide_secrets(it, keys, is_own=is_own and name == "attributes") for name, it in part.items()
+    }
+    for name, encoded in part["attributes"].items():
+        is_changed = cleaned["attributes"].get(name) != encoded
+        if is_changed and "snapshot" in encoded:
+            cleaned.setdefault("incomplete", []).append(name)
+        # A nested exception reports its own attributes.
+        if is_own and "error" not in encoded and (is_changed or "is_redacted" in encoded):
+            cleaned.setdefault("redacted", []).append(name)
+    if is_own and cleaned["args"] != part["args"]:
+        cleaned.setdefault("redacted", []).append("args")
+    return cleaned
 
 
 def exception_of(recorded: Recorded) -> BaseException:

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use snakepit_machine::stored::JobOptions;
-use snakepit_machine::{JOB_RETRIES_MAX, JobRules};
+use snakepit_machine::{JOB_RETRIES_MAX, JobEnding, JobRules};
 use snakepit_pool::{JobRoom, JobTerms, Pools, Provider};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::session::Submit;
@@ -150,7 +150,8 @@ impl JobExecutor {
 
     fn would_take_last_worker(&self, job: &ReadyJob) -> bool {
         let row = &job.row;
-        let Some(ending) = row.ending.as_ref().filter(|_| row.losses > 0) else {
+        let is_lost = |ending: &&JobEnding| row.losses > 0 && ending.call_outcome == "lost";
+        let Some(ending) = row.ending.as_ref().filter(is_lost) else {
             return false;
         };
         // In a shared worker, only the first loss counts, and the next attempt has no backoff. So each attempt may have crashed one.

@@ -167,6 +167,7 @@ impl State {
         });
         let workers = candidates.clone().map(|(_, worker)| worker);
         let alternatives = self.alternatives_among(workers, tool, ticket.work());
+        let alternatives = alternatives.within_timeout_of(ticket);
         let candidates = candidates.filter(|(_, worker)| !alternatives.eject(worker, now));
         // The quarantine worker is expected to crash.
         let is_tainted = |worker: &Worker| worker.tainted(now) && !worker.is_quarantine;

@@ -25,7 +25,8 @@ const EXCEPTIONS_MIN: u32 = 5;
 const EXCEPTIONS_MAX: u32 = 20;
 /// The most successes elsewhere between two probes, so that an ejected worker gets one call in twenty. As many confirm it.
 const PROBE_SUCCESSES: u64 = 19;
-/// The longest time between two probes, in case the other workers don't take the work.
+/// The time between two probes doubles from the first to the second, in case the other workers don't take the work.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(300);
 
 impl Streak {
@@ -38,8 +39,9 @@ impl Streak {
 
     fn is_probe_due(&self, now: Instant) -> bool {
         let (successes, time) = self.last_call;
-        self.successes >= successes + successes.clamp(1, PROBE_SUCCESSES)
-            || now >= time + PROBE_INTERVAL_MAX
+        let backoff = 2_u32.saturating_pow(self.exceptions - self.threshold);
+        let interval = PROBE_INTERVAL_MAX.min(PROBE_INTERVAL_MIN * backoff);
+        self.successes >= successes + successes.clamp(1, PROBE_SUCCESSES) || now >= time + interval
     }
 }
 
@@ -60,6 +62,14 @@ pub(super) struct Alternatives<'a> {
 }
 
 impl Alternatives<'_> {
+    /// Leave a call with a short timeout enough time to run in a worker that is in doubt.
+    pub(super) fn within_timeout_of(mut self, ticket: &Ticket) -> Self {
+        if let Some(wait) = self.wait_max.as_mut().filter(|_| self.exist) {
+            *wait = (*wait).min(ticket.deadline.saturating_duration_since(ticket.admitted) / 2);
+        }
+        self
+    }
+
     /// Whether they get the work instead of this worker.
     pub(super) fn eject(&self, worker: &Worker, now: Instant) -> bool {
         self.exist

@@ -210,6 +210,27 @@ fn bad_inputs_fail_no_other_call() {
     }
 }
 
+#[test]
+fn bad_inputs_idle_no_worker_while_the_other_is_stuck() {
+    let mut world = World::loaded(2, 1);
+    let work = |duration| Work {
+        tool: Tool::Slow,
+        duration,
+        crashes: false,
+    };
+    world.add_call(ms(0), "carl", work(ms(200_000)), None);
+    for number in 1..=5 {
+        world.open += 1;
+        world.after(ms(10 * number), move |world| {
+            let key = world.call("carl", work(CALL), None);
+            world.bad_inputs.insert(key);
+        });
+    }
+    world.add_call(ms(500), "bob", work(CALL), Some(ms(3_000)));
+    world.run();
+    assert_eq!(world.success_rate("bob"), 1.0);
+}
+
 impl World {
     /// From now on, each worker reports one byte of memory for itself, and one for each call that it has run.
     fn leak(&mut self) {

@@ -91,7 +91,7 @@ def test_a_fix_is_deployed_during_a_surge_while_crashed_workers_reload(deployer:
             wait_for(deployer, deployer.deploy(FIXED), 3)
             wait_until(lambda: results.count(True) > 100)
         # Its last retry may reach the old worker while the nodes switch.
-        with contextlib.suppress(errors.Lost):
+        with contextlib.suppress(errors.Unknown):
             assert poison.result().value is True
         assert client.call("predict", text="poison").value is True
 

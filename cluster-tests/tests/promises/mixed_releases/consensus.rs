@@ -13,6 +13,8 @@ use super::file_in;
 async fn start(nodes: u64, old: &[u64]) -> Cluster {
     let spec = Spec::nodes(nodes)
         .quick_elections()
+        // The previous release's highest version, so that a node can still be downgraded.
+        .set("raft.machine_version_max", 15)
         .set("raft.election_timeout_min_ms", 500_000)
         .set("raft.election_timeout_max_ms", 600_000);
     let mut cluster = Cluster::prepare(spec);

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import signal
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -12,8 +14,10 @@ import httpx
 import pytest
 
 from snakepit import Client, connect, errors
-from tests.deploy.projects import Deployer, fails, version
+from tests.deploy.open_jobs import project, wait_until_suspended
+from tests.deploy.projects import Deployer, fails, succeeds, version
 from tests.deploy.test_deploy import running, wait_for
+from tests.deploy.test_job_check import SHOP
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
 
@@ -107,6 +111,16 @@ def test_a_clients_retries_spare_the_last_worker(deployer: Deployer) -> None:
         statuses = [httpx.post(url, json={"text": text}, timeout=WAIT_S).status_code for text in texts]
         assert statuses == [502, 502, 429, 429, 200]
 
+        # A node that stops reporting hasn't left the pool.
+        [survivor] = [it["node"] for it in deployer.ask("worker", "ls") if it["state"] in ("ready", "busy")]
+        pid = cluster.pids[1 if survivor == 3 else 2]
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            for _ in range(5):
+                assert httpx.post(url, json={"text": "poison"}, timeout=WAIT_S).status_code == 429
+        finally:
+            os.kill(pid, signal.SIGCONT)
+
 
 def test_a_job_that_crashes_shared_workers_spares_the_last_one(deployer: Deployer) -> None:
     def states() -> list[str]:
@@ -155,6 +169,16 @@ def test_a_sick_worker_leaves_its_work_to_other_nodes(deployer: Deployer, as_job
         marker.unlink()
         wait_until(lambda: count_failures(20) == 0 and "keeps raising" not in findings())
         assert client.call("predict", text="hello").worker_id == sick
+
+
+def test_the_deploy_check_waits_for_a_worker_that_loads_for_over_a_minute(deployer: Deployer) -> None:
+    loads_slowly_once = "if (FOLDER / 'slow').exists(): (FOLDER / 'slow').unlink(); time.sleep(61)"
+    with running(deployer, 1) as cluster, cluster.connect() as client:
+        deployer.deploy(project(SHOP))
+        wait_until_suspended([client.create_session("a").submit("fulfil", card="1")])
+        (deployer.folder / "holds/slow").touch()
+        result = succeeds(deployer.begin(project(SHOP + loads_slowly_once, strict=True)))
+        assert result["job_coverage"] == {"checked": 1, "total": 1}
 
 
 def test_queue_bytes_max_waits_for_the_end_of_an_upgrade(deployer: Deployer) -> None:

@@ -1,9 +1,10 @@
 //! Summarizes how a pool's tools and workers fare on the other nodes.
 
 use snakepit_pool::Elsewhere;
-use snakepit_proto::peer::PoolCapacity;
+use snakepit_proto::peer::{CapacityResponse, PoolCapacity};
 
 use super::{Peers, provides_tool};
+use crate::locks::Locked as _;
 
 /// The free slots of a pool that a tool can use.
 pub(super) fn free_for(pool: &PoolCapacity, tool: &str) -> u32 {
@@ -33,10 +34,22 @@ impl Peers {
         sum
     }
 
-    /// For each node with a pool: how many of its workers are ready, and how many more are expected.
+    /// For each node with a pool: how many of its workers are ready, and how many more are expected. Those of a node that
+    /// doesn't respond are expected, unless its process is down.
     pub fn ready_and_loading(&self, name: &str) -> Vec<(usize, usize)> {
-        self.read_pools(|_, _, pool| {
-            (pool.name == name).then_some((pool.workers.len(), pool.loading as usize))
-        })
+        let count = |report: &CapacityResponse| {
+            let pool = report.pools.iter().find(|pool| pool.name == name)?;
+            Some((pool.workers.len(), pool.loading as usize))
+        };
+        let peers = self.all();
+        let counts = peers.values().filter_map(|peer| {
+            let load = peer.load.locked();
+            match &load.unresponsive {
+                None => count(load.report.as_ref()?),
+                Some(_) if load.is_down => None,
+                Some((_, report)) => count(report).map(|(ready, loading)| (0, ready + loading)),
+            }
+        });
+        counts.collect()
     }
 }

@@ -64,7 +64,8 @@ impl World {
                 },
             )),
             Err(error) => {
-                let is_full = matches!(error, CallError::QueueFull { .. });
+                let is_full = matches!(error, CallError::QueueFull { .. })
+                    && self.calls.len() >= self.state.settings.queue_max;
                 assert!(
                     user == "ann" || is_full,
                     "a call of {user} is rejected: {error}"

@@ -8,7 +8,7 @@ export MYPY_CACHE_DIR=${MYPY_CACHE_DIR:-$cache/mypy}
 
 # The first Python on PATH that is new enough, or the one in SNAKEPIT_SETUP_PYTHON.
 need_python() {
-    local name names=(python3 python3.14 python3.13 python3.12 python3.11)
+    local name names=(python3 python3.15 python3.14 python3.13 python3.12 python3.11)
     [ -z "${SNAKEPIT_SETUP_PYTHON:-}" ] || names=("$SNAKEPIT_SETUP_PYTHON")
     for name in "${names[@]}"; do
         if "$name" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then

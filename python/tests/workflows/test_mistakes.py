@@ -10,6 +10,7 @@ import secrets
 import subprocess
 import sys
 import time
+import traceback
 import uuid
 import warnings
 from datetime import UTC, date, datetime
@@ -65,6 +66,7 @@ MISTAKES = {
     "calls uuid4": lambda: uuid.uuid4().hex,
     "ids in a step": lambda: Ticket().id,
     "another value": lambda: Order().id,
+    "calls format_exc": lambda: traceback.format_exc()[-100:],
     "the tool charge": lambda: [charge()],
     "idempotency_key": lambda: current_job().idempotency_key,
 }

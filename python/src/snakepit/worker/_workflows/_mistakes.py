@@ -24,7 +24,7 @@ from snakepit._tools._tool import tool_codes
 
 P = ParamSpec("P")
 T = TypeVar("T")
-Kind = Literal["clock", "random", "tool", "key", "deadline", "database"]
+Kind = Literal["clock", "random", "tool", "key", "deadline", "database", "traceback"]
 
 _PROBLEMS: Final[dict[Kind, str]] = {
     "clock": "reads the real clock with {}(), so a replay gets another time; hint: use snakepit.now()",
@@ -33,6 +33,8 @@ _PROBLEMS: Final[dict[Kind, str]] = {
     "tool": "calls the tool {} as a function, so every replay runs it; hint: use @step or session.submit",
     "database": "uses a database with {}(), which every replay repeats; hint: move that into a step",
     "key": "reads the job's {}, which all its steps and rounds would share; hint: read it inside the step",
+    "traceback": "calls {}(), whose line numbers change with each deploy or upgrade; "
+    "hint: pass str(error) to steps, or use @step(ignore=…)",
 }
 # The packages and names of the functions to look for.
 _SUSPECTS: Final[list[tuple[Kind, str, str]]] = [
@@ -42,6 +44,7 @@ _SUSPECTS: Final[list[tuple[Kind, str, str]]] = [
     ("random", "secrets", "token_bytes token_hex token_urlsafe randbelow"),
     ("random", "random", " ".join(random.__all__)),
     ("key", "snakepit", "idempotency_key"),
+    ("traceback", "traceback", "format_exc format_exception"),
 ]
 _FUNCTIONS: Final = {
     name: (kind, packages.split()) for kind, packages, names in _SUSPECTS for name in names.split()

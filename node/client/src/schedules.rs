@@ -60,6 +60,10 @@ impl DeclaredSchedule {
         format!("snakepit var set {variable} {value} --session {session}")
     }
 
+    /// What a user must do before [`Self::run_command`].
+    pub const BEFORE_RUN: &str =
+        "first delete any variable that it waits for, or it consumes an earlier run's signal";
+
     /// The command that runs its tool now.
     pub fn run_command(&self) -> String {
         let (tool, pool) = (&self.schedule.tool, &self.pool);

@@ -15,4 +15,4 @@ pub mod session;
 mod tests;
 
 pub use self::declaration::{DEV_LABEL, Declaration, Schedule, Schedules, problems};
-pub use self::plan::{Tick, current_tool, is_run, plan};
+pub use self::plan::{Tick, current_tool, is_run, is_scheduled, plan};

@@ -81,6 +81,18 @@ pub fn is_run(rows: &dyn Rows, job: &JobRow) -> Result<bool, RowsError> {
             .is_some_and(|it| has_its_key(&it)))
 }
 
+/// Whether a job is a run, or stands in for one: it has a scheduled tool, and was submitted to the session of the runs.
+pub fn is_scheduled(rows: &dyn Rows, job: &JobRow) -> Result<bool, RowsError> {
+    let Some(pool) = job.session_id.strip_prefix(&session::id("")) else {
+        return Ok(false);
+    };
+    let has_its_tool = |pool: &PoolRow| {
+        let schedules = Declaration::read(&pool.definition_json).schedules;
+        schedules.values().any(|it| it.tool == job.tool)
+    };
+    Ok(is_run(rows, job)? || rows.pool(pool)?.is_some_and(|it| has_its_tool(&it)))
+}
+
 /// If a job is the run of a schedule that is still declared, returns the tool that the schedule names now.
 pub fn current_tool(rows: &dyn Rows, job: &JobRow) -> Result<Option<String>, RowsError> {
     if is_run(rows, job)?

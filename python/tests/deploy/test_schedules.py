@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
+import subprocess
 import time
 import urllib.request
 from pathlib import Path
@@ -170,6 +172,23 @@ def test_runs_need_no_user_and_doctor_names_those_that_fail_or_delay(
         assert f"is delayed by its run {open_run.id}" in doctor(deployer)
         wait_until(lambda: "schedule run_payroll of app has failed" in doctor(deployer))
         assert open_run.id in fails(deployer.begin(release(PAYROLL.replace("linger", "stay"))))
+
+
+def test_the_hint_for_a_manual_run_keeps_it_from_an_earlier_signal(deployer: Deployer) -> None:
+    with running(deployer, 1) as cluster, cluster.connect() as client:
+        deployer.deploy(release(linger=("linger", RARELY)))
+        command = [os.environ["SNAKEPIT_BIN"], "pool", "show", "app", "--endpoints", cluster.endpoints[0]]
+        hints = subprocess.run(command, capture_output=True, text=True, check=True).stderr
+        precaution, submit = hints.partition("to run it now, ")[2].split("; then: snakepit ")
+        assert precaution.startswith("first delete any variable that it waits for")
+        assert precaution in console_page(deployer).replace("&#39;", "'")
+        session = client.session(SESSION)
+        for _ in range(2):
+            deployer.ask(*submit.split())
+            wait_until(lambda: "waits for" in next(session.jobs(state="open")).reason)
+            session["go"] = True
+            wait_until(lambda: not list(session.jobs(state="open")))
+            del session["go"]
 
 
 def test_deploys_and_rollbacks_check_and_print_their_schedules(deployer: Deployer) -> None:

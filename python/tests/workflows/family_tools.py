@@ -105,6 +105,17 @@ def launcher(session: Session, shop: str, order: str):
     session.submit("family", job_name=f"{order}.0", shop=shop, order=order, program=["ship"])
 
 
+@workflow(serial=True)
+def in_order(session: Session, shop: str, order: str, program: list):
+    run(session, shop, order, program)
+
+
+@durable
+def pay_both(shop: str, order: str):
+    effect(shop, "charge", order)
+    effect(shop, "ship", order)
+
+
 @step
 async def hang(shop, order):
     if Path(shop, "slow").exists():  # noqa: ASYNC240

@@ -82,6 +82,53 @@ def test_a_parent_can_move_on_without_catching_an_error(shop, kind):
     assert "moved on" in risks(shop, state=["failed", "cancelled"])["a.0"]
 
 
+@pytest.mark.parametrize("kind", ["inspect", "cancel"])
+def test_a_job_name_that_looks_like_a_secret_is_still_recognized(shop, kind):
+    with shop.fault("down-ship"):
+        parent = shop.submit("family", "buy-token:order-1742", program=[kind, SHIP])
+        wait_until(lambda: shop.settle() and parent.status().has_ended)
+    assert "moved on" in risks(shop, state=["failed", "cancelled"])["buy-token:order-1742.0"]
+
+
+def test_a_serial_job_and_its_children_are_superseded_once_a_later_one_has_begun(shop):
+    with shop.fault("down-ship"):
+        for name in "ab":
+            shop.submit("in_order", name, program=CHILD)
+        wait_until(lambda: shop.settle() == {"failed": 4})
+    shop.submit("family", "unordered", program=CHARGE)
+    shop.submit("in_order", "not-due", program=CHARGE, delay_s=3600)
+    expected = {
+        "a": "the later job b may have superseded it",
+        "a.0": "its parent a may have been superseded by later work",
+    }
+    assert risks(shop) == expected
+    shop.session.job("b").retry(skip_risky=True)
+    wait_until(lambda: shop.settle()["failed"] == 4)
+    shop.session.job("a").retry()
+    wait_until(lambda: shop.settle()["failed"] == 4)
+    assert risks(shop) == expected
+
+
+def test_serial_jobs_that_were_cancelled_before_their_turn_are_retried_in_order(shop):
+    shop.client.pause_jobs()
+    jobs = [shop.submit("in_order", name, program=CHARGE) for name in "cab"]
+    for job in jobs:
+        job.cancel()
+    jobs[1].retry(skip_risky=True)
+    found = risks(shop, state="cancelled")
+    shop.client.resume_jobs()
+    assert found == {"c": "the later job a may have superseded it"}
+
+
+def test_a_job_that_has_started_is_risky_unless_it_is_repeatable(shop):
+    with shop.fault("down-ship"):
+        shop.submit("pay_both", "plain")
+        shop.submit("pay_both", "declared", idempotent=True)
+    shop.submit("pay_both", "unstarted", delay_s=3600).cancel()
+    found = risks(shop, state=["failed", "cancelled"])
+    assert found == {"plain": "it has started, and isn't declared safe to repeat"}
+
+
 def test_a_parent_can_move_on_after_a_signal(shop):
     parent = after_outage(shop, ["seq", DETACHED, ["signal"], CHARGE])
     assert risks(shop) == {}

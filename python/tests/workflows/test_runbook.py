@@ -1,17 +1,21 @@
-"""The runbook's commands, exactly as printed, repair generated families of workflows after an outage."""
+"""The runbook's commands, exactly as printed, repair workflows, schedules and the recipes after an outage."""
 
 import os
 import random
 import re
+import runpy
 import shlex
 import subprocess
 from collections import Counter
+from datetime import UTC, datetime
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from tests.api.client import Api
-from tests.jobs.nodes import running
+from tests.jobs.nodes import POOL, running
+from tests.manual.examples import read
 from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
@@ -92,6 +96,134 @@ def test_the_runbook_repeats_no_effect_and_ships_no_compensated_order(shop, capf
         assert job.id in listed
         assert not job.name.startswith("repairable")
         assert any(is_under(name, job.name) for name in explained), job
+
+
+# Appended to the recipes. Their `print` is the provider, and `export` loses its worker after its effect.
+PROVIDER = """
+import os
+from pathlib import Path
+
+QUIET_S = BATCH_WAIT_S = 0.1
+
+def print(name, *words):
+    if Path("down").exists() and name not in ("export", "alert"):
+        raise ConnectionError
+    with open("effects", "a") as file:
+        file.write(" ".join(map(str, [name, *words])) + "\\n")
+    if name == "export":
+        os._exit(1)
+
+@step
+def unpaid():
+    return [it for it in "ab" if f"charge {it}" not in Path("effects").read_text()]
+
+@durable(idempotent=True)
+def charge_alone(invoice: str):
+    print("charge", invoice)
+
+@step
+def charge(invoice):
+    print("charge", invoice)
+
+@workflow
+def collect_invoices():
+    for invoice in unpaid():
+        charge(invoice)
+
+@durable(idempotent=True)
+def delegate(session: Session):
+    if "charge c" not in Path("effects").read_text():
+        session.submit(charge_alone, "c")
+
+@durable
+def report():
+    print("report", f"{current_job().due_at:%F}")
+"""
+SCHEDULES = {
+    "collect": {"tool": "collect_invoices", "cron": "* * * * *"},
+    "delegate": {"tool": "delegate", "cron": "* * * * *"},
+    "report": {"tool": "report", "cron": "0 0 29 2 *"},
+}
+# These jobs wait for days.
+PATIENT = ("render", "auction", "campaign", "follow_up", "launch_billing")
+
+
+def use_recipes(client, recipes, number):
+    """Makes request `number` of each recipe, in the sessions of the earlier ones."""
+    text, due = f"n{number}", datetime(2026, number, 1, tzinfo=UTC)
+    requests = {
+        "Debounce with a maximum wait": lambda it: client.call("edit", it, text=text),
+        "Collect items into batches": lambda it: client.call("collect", it, item=text),
+        "Skip work that is already running": lambda it: client.call("request_refresh", it),
+        "Pace each customer": lambda it: client.call("notify", client.create_session(text), text=text),
+        "Schedule a workflow for each customer": lambda it: (
+            it.put("billing_day", 1),
+            it.submit("launch_billing", start_at=due).result(WAIT_S),
+        ),
+        "Share a provider's quota": lambda it: it.submit("publish", text=text),
+        "Wait for a webhook": lambda it: it.submit("render"),
+        "Send a request and get a reply": lambda it: recipes.open_auction(it, text),
+        "Report progress from a step": lambda it: number == 1 and it.submit("convert", pages=2),
+        "Stream tokens from a workflow": lambda it: [
+            *recipes.stream_article(client.create_session(f"article-{text}"), text)
+        ],
+        "Stop a workflow's children": lambda it: it.submit("campaign", customers=[text]),
+    }
+    headings = re.findall(r"^### (.+)", (RUNBOOK.parents[1] / "guides/recipes.md").read_text(), re.MULTILINE)
+    assert set(headings) == {*requests, "Handle a job's failure"}
+    for index, request in enumerate(requests.values()):
+        request(client.create_session(f"recipe{index}") if number == 1 else client.session(f"recipe{index}"))
+
+
+def test_the_runbook_repeats_nothing_that_later_work_has_done(tmp_path, capfd):
+    def ledger():
+        def is_idle(job):
+            return job.tool in PATIENT and job.state == "waiting" and "next try" not in job.reason
+
+        wait_until(lambda: all(map(is_idle, client.jobs(state="open"))))
+        return (tmp_path / "effects").read_text().splitlines()
+
+    def wait_for_runs(state):
+        for tool in ("collect_invoices", "charge_alone"):
+            wait_until(lambda tool=tool: list(runs.jobs(tool=tool, state=state)), 60 + WAIT_S)
+
+    code = "\n".join(block.text for block in read("docs/guides/recipes.md"))
+    (tmp_path / "recipes.py").write_text(code + PROVIDER)
+    recipes = SimpleNamespace(**runpy.run_path(str(tmp_path / "recipes.py")))
+    (tmp_path / "effects").touch()
+    (tmp_path / "down").touch()
+    with running(1, SimpleNamespace(__name__="recipes"), 3, cwd=str(tmp_path), schedules=SCHEDULES) as nodes:
+        client = nodes.client
+        runs = client.session(f"schedules:{POOL}")
+        client.call("start_export", client.create_session("export"))
+        ledger()
+        use_recipes(client, recipes, 1)
+        backfill = runs.submit("report", start_at=datetime(2026, 12, 30, tzinfo=UTC))
+        wait_for_runs("failed")
+        ledger()
+        (tmp_path / "down").unlink()
+        use_recipes(client, recipes, 2)
+        wait_for_runs("succeeded")
+        before = ledger()
+
+        for command in commands_for_an_outage():
+            nodes.command(*("charge" if word == "ship" else word for word in command))
+            repaired = ledger()[len(before) :]
+        skipped = set(re.findall(r"skipped (\S+):\s", capfd.readouterr().err))
+        assert [it for it in Counter(before + repaired).items() if it[1] > 1] == []
+        assert sorted(it for it in repaired if not it.startswith("render")) == [
+            "convert 1",
+            "convert 2",
+            "sms n1",
+            "translate n1",
+            "upload n1",
+        ]
+        assert {job.id for job in client.jobs(state="failed")} <= skipped
+
+        # The runbook says that these still need their retry.
+        for job in (backfill, client.job("bill-2026-01@recipe4")):
+            job.retry().result(WAIT_S)
+        assert ledger()[-2:] == ["report 2026-12-30", "invoice recipe4"]
 
 
 def test_the_cli_and_http_name_risks_and_skip_only_on_request(shop, capfd):

@@ -25,6 +25,8 @@ pub(crate) async fn page(request: Request) -> Result {
     if !commands.is_empty() {
         let columns = ["Schedule", "Pause or resume", "Run now"];
         blocks.push(Block::Table(Table::new("Commands", &columns, commands)));
+        let precaution = DeclaredSchedule::BEFORE_RUN;
+        blocks.push(Block::note(format!("To run a tool now, {precaution}.")));
     }
     Ok(Page::new("Schedules")
         .above(Text::link("Jobs", "/jobs".into()))

@@ -16,9 +16,11 @@
 //! | `resubmit` | Submits a failed job again on request; automatic retries are in `runner::retry` |
 //! | `steps` | Stores and reads the results of steps |
 //! | `timeline` | Lists the steps that a job has stored |
-//! | `operations` | Decrypts a workflow's journal, and describes it for people |
+//! | `entry` | Decrypts and decodes the entries of a workflow's journal |
+//! | `operations` | Describes a journal for people |
 //! | `outline` | Finds where a retry cuts a journal, and what would repeat |
 //! | `risks`, `parents` | Find what a retry could get wrong, in the job and in the workflows above it |
+//! | `superseded` | Finds the later job that makes a retry obsolete |
 //! | `read_rules` | Hides the values of steps from those who may not read the session's variables |
 //! | `check_input` | Loads an open job for the check of a release |
 //! | `workflows` | Journals, waits and questions |
@@ -26,6 +28,7 @@
 pub(crate) mod arguments;
 mod cancel;
 mod check_input;
+mod entry;
 mod follow;
 mod keys;
 mod list;
@@ -41,6 +44,7 @@ mod resubmit;
 mod risks;
 mod steps;
 mod submit;
+mod superseded;
 mod timeline;
 mod wait;
 mod workflows;

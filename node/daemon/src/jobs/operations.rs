@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use snakepit_keys::Key;
 use snakepit_machine::stored::JobEntryRecorded;
-use snakepit_machine::{EntryPhase, Event, JOB_STEPS_MAX, Payload};
+use snakepit_machine::{EntryPhase, Event, JOB_STEPS_MAX};
 use snakepit_proto::session::{Job, JobStep, StepBackoff, StepResult};
 use snakepit_storage::StateStore;
 
-use crate::failure::{Failure, invalid_data};
+use super::entry::{Entry, Kind, Outcome, take_entry};
+use crate::failure::Failure;
 use crate::jobs::preview::preview_json;
 use crate::replica::events::event_at;
-use crate::replica::sealing::{decrypt_bytes, journal_aad};
 
 /// How much of the journal one request may read, in bytes. An entry counts as at least `ENTRY_BYTES_MIN`.
 const READ_BYTES_MAX: usize = 64 << 20;
@@ -47,31 +47,26 @@ pub(super) fn add_operations(
         let entry = take_entry(&mut event, key)?;
         bytes += entry.encoded_len().max(ENTRY_BYTES_MIN);
         position = entry.previous;
-        let phase = match EntryPhase::from_name(&entry.phase) {
+        let decoded = Entry::decode(&entry, &event.session_id);
+        let phase = match decoded.phase {
             Some(EntryPhase::Reopen) => {
                 is_reopened = true;
                 continue;
             }
             Some(EntryPhase::Cut) => {
-                if entry.start > 0 {
-                    first_dropped = first_dropped.min(entry.start);
-                }
+                first_dropped = first_dropped.min(decoded.first_dropped().unwrap_or(u32::MAX));
                 operations.insert(entry.number, describe_cut(&event, &entry));
                 continue;
             }
             Some(EntryPhase::End) if std::mem::take(&mut is_reopened) => Some(EntryPhase::Retry),
             phase => phase,
         };
-        let number = if entry.start > 0 {
-            entry.start
-        } else {
-            entry.number
-        };
+        let number = decoded.first_number();
         // An end counts as a try if its operation has gone on since, or will after a cut.
         let has_gone_on = operations.contains_key(&number)
             || (number < first_dropped && first_dropped <= entry.number);
         let phase = match phase {
-            Some(EntryPhase::End) if has_gone_on && !outlasts_cut(&entry) => {
+            Some(EntryPhase::End) if has_gone_on && !decoded.outlasts_cut() => {
                 Some(EntryPhase::Retry)
             }
             phase => phase,
@@ -93,7 +88,7 @@ pub(super) fn add_operations(
                 operation.outcome.clone_from(&entry.outcome);
             }
         }
-        let is_backoff = phase == Some(EntryPhase::Retry) && !entry.outcome.is_empty();
+        let is_backoff = phase == Some(EntryPhase::Retry) && decoded.outcome != Outcome::Pending;
         if is_backoff && operation.backoffs.len() < BACKOFFS_MAX {
             let backoff = StepBackoff {
                 from_ms: event.time_ms,
@@ -101,7 +96,7 @@ pub(super) fn add_operations(
             };
             operation.backoffs.insert(0, backoff);
         }
-        if entry.event > 0 && ["ask", "signal"].contains(&&*entry.kind) {
+        if entry.event > 0 && matches!(decoded.kind, Kind::Ask | Kind::Signal) {
             // That event may be in an archive which this node can't reach.
             let cause = event_at(state, entry.event);
             operation.by = cause.map(|event| event.principal.name).unwrap_or_default();
@@ -145,30 +140,7 @@ fn describe_cut(event: &Event, cut: &JobEntryRecorded) -> JobStep {
     }
 }
 
-/// Whether an end still counts after a cut that drops it, but not its start.
-pub(super) fn outlasts_cut(end: &JobEntryRecorded) -> bool {
-    end.outcome == "ok" && ["step", "relay", "ask"].contains(&&*end.kind)
-}
-
 fn preview(encoded: &[u8]) -> String {
     let value = StepResult::decode(encoded).unwrap_or_default().value;
     preview_json(&value.unwrap_or_default().value)
-}
-
-/// Takes the journal entry out of an event, and decrypts it.
-pub(super) fn take_entry(
-    event: &mut Event,
-    key: Option<&Key>,
-) -> Result<JobEntryRecorded, Failure> {
-    let Payload::JobEntryRecorded(entry) = &mut event.payload else {
-        return Err(invalid_data(format!("event {} is no journal entry", event.position)).into());
-    };
-    let mut entry = std::mem::take(entry);
-    if key.is_some() {
-        let aad = journal_aad(&event.session_id, &entry.name);
-        for field in [&mut entry.arguments, &mut entry.result, &mut entry.state] {
-            *field = decrypt_bytes(key, &aad, field)?.into_owned();
-        }
-    }
-    Ok(entry)
 }

@@ -2,52 +2,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prost::Message as _;
-use serde::Deserialize;
-use serde_json::Value;
 use snakepit_keys::Key;
 use snakepit_machine::stored::JobEntryRecorded;
 use snakepit_machine::{
     EntryPhase, JobRow, JobRows as _, JobState, Payload, Rejection, RejectionKind,
 };
-use snakepit_proto::bridge::ExecuteToolResponse;
-use snakepit_proto::session::{Job, JobStep, StepResult};
+use snakepit_proto::session::JobStep;
 use snakepit_storage::{StateStore, StateView};
 
-use super::operations::{outlasts_cut, take_entry};
+use super::entry::{Effect, Entry, Kind, Outcome, take_entry};
 use crate::failure::Failure;
 use crate::replica::events::{event_at, find_last_event};
 
 /// Maximum number of a session's events to search for the journal of a job that has succeeded.
 pub(super) const SEARCHED_EVENTS_MAX: usize = 100_000;
-/// The session operations that have effects. A submit repeats only if its arguments have changed, or if it replaces a job.
-const WRITES: [&str; 8] = [
-    "set", "add", "delete", "extend", "pop_last", "submit", "commit", "transact",
-];
 
 /// Empty for a job without a journal.
 #[derive(Default)]
 pub(super) struct Outline {
-    /// The entries that a cut can still drop.
-    entries: Vec<JobEntryRecorded>,
-    /// The outcome of each operation that has one, by the number of its first entry.
-    outcomes: BTreeMap<u32, String>,
+    /// The entries that a cut can still drop, in the order of their numbers.
+    entries: Vec<Entry>,
+    /// How each operation has ended, if it has, by the number of its first entry.
+    ends: BTreeMap<u32, (Outcome, Effect)>,
     /// The position of the journal's first entry.
     first_position: Option<u64>,
-    /// By the number of the entry.
-    states: BTreeMap<u32, WorkerState>,
     /// The ids of the jobs that each operation has submitted, by its key. An equal submit after a cut has the same key.
     children: BTreeMap<String, Vec<String>>,
-    /// The ids of the jobs that each operation awaits or reads, by the number of its first entry.
-    observed: BTreeMap<u32, Vec<String>>,
-}
-
-/// What the node needs from the line of JSON in an entry's `state`.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct WorkerState {
-    key: String,
-    is_cancelled: bool,
 }
 
 impl Outline {
@@ -62,64 +42,32 @@ impl Outline {
         };
         for position in positions {
             let mut event = event_at(state, *position)?;
-            let mut entry = take_entry(&mut event, key)?;
-            outline.add_details(&entry, &event.session_id);
-            if reports_failure(&entry) {
-                entry.outcome = "raised".into();
-            }
-            outline.add(JobEntryRecorded {
-                arguments: Vec::new(),
-                result: Vec::new(),
-                state: Vec::new(),
-                ..entry
-            });
+            let stored = take_entry(&mut event, key)?;
+            outline.add(Entry::decode(&stored, &event.session_id));
         }
         Ok(outline)
     }
 
-    /// Keeps what only the entry's values tell.
-    fn add_details(&mut self, entry: &JobEntryRecorded, session_id: &str) {
-        let line = entry.state.split(|byte| *byte == b'\n').next();
-        let state: WorkerState =
-            serde_json::from_slice(line.unwrap_or_default()).unwrap_or_default();
-        let id = |name: &String| format!("{name}@{session_id}");
-        let mut children: Vec<_> = entry.children.keys().map(id).collect();
-        let awaited = entry.wait.iter().flat_map(|wait| wait.jobs.keys());
-        let mut observed: Vec<_> = awaited.map(id).collect();
-        observed.extend(named_jobs(entry, session_id).unwrap_or_default());
-        let remote = in_other_sessions(entry).unwrap_or_default();
-        match entry.kind.as_str() {
-            "relay" => children.extend(remote),
-            _ => observed.extend(remote),
-        }
-        if !children.is_empty() {
-            self.children.insert(state.key.clone(), children);
-        }
-        if !observed.is_empty() {
-            self.observed.insert(first_number(entry), observed);
-        }
-        self.states.insert(entry.number, state);
-    }
-
-    fn add(&mut self, entry: JobEntryRecorded) {
-        match EntryPhase::from_name(&entry.phase) {
-            Some(EntryPhase::Reopen) => self.drop_from(entry.number - 1),
-            Some(EntryPhase::Cut) if entry.start > 0 => self.drop_from(entry.start),
-            Some(EntryPhase::Cut | EntryPhase::Restart) => {}
-            _ => {
-                if !entry.outcome.is_empty() {
-                    self.outcomes
-                        .insert(first_number(&entry), entry.outcome.clone());
-                }
-                self.entries.push(entry);
+    fn add(&mut self, mut entry: Entry) {
+        if let Some(number) = entry.first_dropped() {
+            self.drop_from(number);
+        } else if !matches!(entry.phase, Some(EntryPhase::Cut | EntryPhase::Restart)) {
+            if entry.outcome != Outcome::Pending {
+                let end = (entry.outcome, entry.effect);
+                self.ends.insert(entry.first_number(), end);
             }
+            if !entry.children.is_empty() {
+                let children = std::mem::take(&mut entry.children);
+                self.children.insert(entry.key.clone(), children);
+            }
+            self.entries.push(entry);
         }
     }
 
     fn drop_from(&mut self, number: u32) {
         while let Some(entry) = self.entries.pop_if(|entry| entry.number >= number) {
-            if !outlasts_cut(&entry) {
-                self.outcomes.remove(&first_number(&entry));
+            if !entry.outlasts_cut() {
+                self.ends.remove(&entry.first_number());
             }
         }
     }
@@ -130,7 +78,7 @@ impl Outline {
             if from_step.parse() == Ok(entry.number) {
                 return Ok(entry.number);
             }
-            if entry.kind == "step" && entry.start == 0 && entry.operation == from_step {
+            if entry.kind == Kind::Step && entry.start == 0 && entry.name == from_step {
                 return Ok(self.rerun_point(entry));
             }
         }
@@ -149,17 +97,17 @@ impl Outline {
 
     /// Where to cut, given a step's latest start. If the step has failed since, operations that succeeded beside it must not
     /// repeat, so the cut moves to that failure.
-    fn rerun_point(&self, start: &JobEntryRecorded) -> u32 {
+    fn rerun_point(&self, start: &Entry) -> u32 {
         let later = || self.entries_from(start.number);
-        let Some(failure) =
-            later().find(|end| end.operation == start.operation && is_step_failure(end))
+        let Some(failure) = later()
+            .find(|end| end.kind == Kind::Step && end.name == start.name && end.is_failure())
         else {
             return start.number;
         };
         let beside = start.number..failure.number;
         let has_sibling =
-            later().any(|end| end.outcome == "ok" && beside.contains(&first_number(end)));
-        if has_sibling || failure.outcome == "unstorable" {
+            later().any(|end| end.outcome == Outcome::Ok && beside.contains(&end.first_number()));
+        if has_sibling || failure.outcome == Outcome::Unstorable {
             failure.number
         } else {
             start.number
@@ -176,13 +124,9 @@ impl Outline {
         let mut earliest = None;
         let mut has_cancelled_work = false;
         for end in ends {
-            if self
-                .states
-                .get(&end.number)
-                .is_some_and(|state| state.is_cancelled)
-            {
-                has_cancelled_work |= ["step", "relay", "jobs"].contains(&&*end.kind);
-            } else if is_failure(end) || (end.kind == "timer" && has_cancelled_work) {
+            if end.is_cancelled {
+                has_cancelled_work |= matches!(end.kind, Kind::Step | Kind::Relay | Kind::Jobs);
+            } else if end.is_failure() || (end.kind == Kind::Timer && has_cancelled_work) {
                 earliest = Some(end.number);
             }
         }
@@ -192,53 +136,55 @@ impl Outline {
     /// Whether a cut at this entry drops a stop.
     pub(super) fn drops_stop(&self, cut: u32) -> bool {
         self.entries_from(cut)
-            .any(|entry| entry.phase == EntryPhase::Stop.name())
+            .any(|entry| entry.phase == Some(EntryPhase::Stop))
     }
 
     /// The effects that happen again after a cut at this entry. Unfinished steps always do.
     pub(super) fn repeats(&self, cut: Option<u32>) -> Vec<JobStep> {
         let cut = cut.unwrap_or(u32::MAX);
-        let reopened = self.entries_from(cut).filter(|entry| !outlasts_cut(entry));
-        let reopened: BTreeSet<_> = reopened.map(first_number).collect();
-        let repeats = |entry: &&JobEntryRecorded| {
-            let is_reopened = reopened.contains(&entry.number);
-            match entry.kind.as_str() {
-                "step" | "relay" => is_reopened || !self.outcomes.contains_key(&entry.number),
-                "ask" => is_reopened,
-                "session" => is_reopened && WRITES.contains(&&*entry.operation),
-                _ => false,
-            }
+        let reopened = self.entries_from(cut).filter(|entry| !entry.outlasts_cut());
+        let reopened: BTreeSet<_> = reopened.map(Entry::first_number).collect();
+        let repeats = |entry: &&Entry| match (entry.kind, entry.effect) {
+            (Kind::Step | Kind::Relay, _) if self.outcome(entry) == Outcome::Pending => true,
+            (_, Effect::None | Effect::Read) => false,
+            _ => reopened.contains(&entry.number),
         };
-        let describe = |entry: &JobEntryRecorded| JobStep {
+        let describe = |entry: &Entry| JobStep {
             number: entry.number,
-            kind: entry.kind.clone(),
-            name: entry.operation.clone(),
-            outcome: self
-                .outcomes
-                .get(&entry.number)
-                .cloned()
-                .unwrap_or_default(),
+            kind: entry.kind.name().into(),
+            name: entry.name.clone(),
+            outcome: self.outcome(entry).name().into(),
             ..JobStep::default()
         };
-        let operations = self.entries.iter().filter(|entry| entry.start == 0);
+        let operations = self.operations_from(0);
         operations.filter(repeats).map(describe).collect()
     }
 
-    /// The outcome of the operation that begins with this entry; empty if it has none.
-    pub(super) fn outcome(&self, number: u32) -> &str {
-        self.outcomes.get(&number).map_or("", String::as_str)
+    /// The outcome of an entry's operation.
+    pub(super) fn outcome(&self, entry: &Entry) -> Outcome {
+        let end = self.ends.get(&entry.first_number());
+        end.map_or(Outcome::Pending, |(outcome, _)| *outcome)
+    }
+
+    /// What an entry's operation has done. Only one that has succeeded counts.
+    pub(super) fn effect(&self, entry: &Entry) -> Effect {
+        match self.ends.get(&entry.first_number()) {
+            Some((Outcome::Ok, effect)) => *effect,
+            _ => Effect::None,
+        }
     }
 
     /// The jobs that an entry's operation has submitted.
-    pub(super) fn children(&self, entry: &JobEntryRecorded) -> &[String] {
-        let state = self.states.get(&entry.number);
-        let ids = state.and_then(|state| self.children.get(&state.key));
-        ids.map_or(&[], Vec::as_slice)
+    pub(super) fn children(&self, entry: &Entry) -> &[String] {
+        self.children.get(&entry.key).map_or(&[], Vec::as_slice)
     }
 
-    /// The jobs that the operation with this first entry awaits or reads.
-    pub(super) fn observed(&self, number: u32) -> &[String] {
-        self.observed.get(&number).map_or(&[], Vec::as_slice)
+    /// Whether an entry's operation may await, read or control a job.
+    pub(super) fn may_observe(&self, entry: &Entry, id: &String) -> bool {
+        let number = entry.first_number();
+        let index = self.entries.binary_search_by_key(&number, |it| it.number);
+        let first = index.map_or(entry, |index| &self.entries[index]);
+        first.may_observe_any || first.observed.contains(id)
     }
 
     /// Dropped operations count too.
@@ -251,105 +197,14 @@ impl Outline {
     }
 
     /// The first entry of each operation.
-    pub(super) fn operations_from(
-        &self,
-        number: u32,
-    ) -> impl DoubleEndedIterator<Item = &JobEntryRecorded> {
+    pub(super) fn operations_from(&self, number: u32) -> impl DoubleEndedIterator<Item = &Entry> {
         self.entries_from(number).filter(|entry| entry.start == 0)
     }
 
-    pub(super) fn entries_from(
-        &self,
-        number: u32,
-    ) -> impl DoubleEndedIterator<Item = &JobEntryRecorded> {
+    pub(super) fn entries_from(&self, number: u32) -> impl DoubleEndedIterator<Item = &Entry> {
         self.entries
             .iter()
             .filter(move |entry| entry.number >= number)
-    }
-}
-
-/// Whether a step, a called tool or an awaited job has failed.
-pub(super) fn is_failure(end: &JobEntryRecorded) -> bool {
-    is_step_failure(end) || (end.kind == "jobs" && ["raised", "timeout"].contains(&&*end.outcome))
-}
-
-fn is_step_failure(entry: &JobEntryRecorded) -> bool {
-    ["step", "relay"].contains(&&*entry.kind) && !["", "ok", "cancelled"].contains(&&*entry.outcome)
-}
-
-/// Whether an operation has ended with the response of a failed call or job. In `state`, that follows a line of JSON.
-fn reports_failure(end: &JobEntryRecorded) -> bool {
-    let response = end
-        .state
-        .splitn(2, |byte| *byte == b'\n')
-        .nth(1)
-        .unwrap_or_default();
-    if end.outcome != "ok" || response.is_empty() {
-        return false;
-    }
-    match (end.kind.as_str(), end.operation.as_str()) {
-        ("step", "call") => ExecuteToolResponse::decode(response).is_ok_and(|call| !call.success),
-        ("step" | "jobs", "result") => {
-            Job::decode(response).is_ok_and(|job| job.state != JobState::Succeeded.name())
-        }
-        _ => false,
-    }
-}
-
-fn arguments(entry: &JobEntryRecorded) -> Option<BTreeMap<String, Value>> {
-    let json = StepResult::decode(&*entry.arguments).ok()?.value?.value;
-    serde_json::from_slice(&json).ok()
-}
-
-/// The jobs of other sessions that an entry submits or polls. Only its arguments name them.
-pub(super) fn in_other_sessions(entry: &JobEntryRecorded) -> Option<Vec<String>> {
-    let is_poll = entry.kind == "step" && entry.operation == "result";
-    if !is_poll && entry.kind != "relay" {
-        return None;
-    }
-    let mut arguments = arguments(entry)?;
-    if is_poll {
-        return Some(vec![arguments.get("job")?.as_str()?.to_owned()]);
-    }
-    let session = arguments.remove("session")?;
-    let session = session.as_str()?;
-    Some(
-        arguments
-            .keys()
-            .map(|name| format!("{name}@{session}"))
-            .collect(),
-    )
-}
-
-/// The jobs whose status an entry reads, or that it ends.
-fn named_jobs(entry: &JobEntryRecorded, session_id: &str) -> Option<Vec<String>> {
-    let field = match (entry.kind.as_str(), entry.operation.as_str()) {
-        ("session", "status") | ("step", "stop") => "name",
-        ("step", "cancel") => "names",
-        _ => return None,
-    };
-    let arguments = arguments(entry)?;
-    let session = arguments
-        .get("session")
-        .and_then(Value::as_str)
-        .unwrap_or(session_id);
-    let names = match arguments.get(field)? {
-        Value::Array(names) => names.as_slice(),
-        name => std::slice::from_ref(name),
-    };
-    Some(
-        names
-            .iter()
-            .filter_map(Value::as_str)
-            .map(|name| format!("{name}@{session}"))
-            .collect(),
-    )
-}
-
-pub(super) fn first_number(entry: &JobEntryRecorded) -> u32 {
-    match entry.start {
-        0 => entry.number,
-        start => start,
     }
 }
 

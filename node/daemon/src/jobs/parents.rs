@@ -7,12 +7,13 @@ use snakepit_machine::stored::JobStarted;
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{JobRow, JobRows as _, JobState, Payload, attempt_of};
 use snakepit_proto::session::RetryRisk;
+use snakepit_schedule::is_scheduled;
 use snakepit_storage::{StateStore, StateView};
 
 use super::Jobs;
 use super::outline::{Outline, SEARCHED_EVENTS_MAX, journal_positions};
-use super::read::submit_event_at;
 use super::risks::{Child, moved_on, risk};
+use super::superseded::{FirstRun, later_job};
 use crate::failure::{Failure, invalid_data};
 use crate::replica::events::{decode_event, event_at, find_last_event};
 use crate::request::RequestContext;
@@ -67,6 +68,7 @@ enum Parent {
     /// Only a journal tells what a job has done about its children.
     NoWorkflow,
     MovedOn(&'static str),
+    Superseded,
     NeedsChild(Arc<JobRow>),
 }
 
@@ -111,18 +113,21 @@ impl Jobs {
                 submitted: submitter.submitted_child,
                 is_outcome_replaced: has_failed || (depth == 0 && !job.state().is_open()),
             };
-            match self.check_parent(context, submitter, child).await? {
+            let (kind, how) = match self.check_parent(context, submitter, child).await? {
                 Parent::NoWorkflow => return Ok(None),
-                Parent::NeedsChild(parent) => job = parent,
-                Parent::MovedOn(how) => {
-                    let relation = if depth == 0 { "parent" } else { "ancestor" };
-                    let message = match id.is_empty() {
-                        true => format!("its {relation} in another session may have moved on"),
-                        false => format!("its {relation} {id} {how}"),
-                    };
-                    return Ok(Some(risk("parent", &id, message)));
+                Parent::NeedsChild(parent) => {
+                    job = parent;
+                    continue;
                 }
-            }
+                Parent::MovedOn(how) => ("parent", how),
+                Parent::Superseded => ("superseded", "may have been superseded by later work"),
+            };
+            let relation = if depth == 0 { "parent" } else { "ancestor" };
+            let message = match id.is_empty() {
+                true => format!("its {relation} in another session may have moved on"),
+                false => format!("its {relation} {id} {how}"),
+            };
+            return Ok(Some(risk(kind, &id, message)));
         }
         let message = format!("only {ANCESTORS_MAX} of its ancestors were checked");
         Ok(Some(risk("parent", "", message)))
@@ -140,6 +145,10 @@ impl Jobs {
             .await?;
         let cache = self.parents.clone();
         let read = self.replica.read_view(move |state, rows| {
+            let parent = submitter.job(state, rows)?;
+            if submitter.is_superseded(state, rows, parent.as_deref())? {
+                return Ok(Parent::Superseded);
+            }
             let is_workflow = || submitter.is_workflow(state);
             if !cache
                 .is_workflow
@@ -147,7 +156,7 @@ impl Jobs {
             {
                 return Ok(Parent::NoWorkflow);
             }
-            let Some(parent) = submitter.job(state, rows)? else {
+            let Some(parent) = parent else {
                 return Ok(Parent::MovedOn("no longer exists"));
             };
             let last_entry = rows.workflow_of(&parent)?.map_or(0, |row| row.last_entry);
@@ -169,7 +178,7 @@ impl Jobs {
 impl Submitter {
     /// `None` unless a job has caused the first submit of the job that was submitted or retried at this position.
     fn find(state: &StateStore, submitted: u64) -> Result<Option<Self>, Failure> {
-        let submit = event_at(state, first_submit(state, submitted)?)?;
+        let submit = event_at(state, FirstRun::before(state, submitted, None)?.submitted)?;
         let Some(attempt) = attempt_of(&submit.cause.call_id) else {
             return Ok(None);
         };
@@ -196,7 +205,24 @@ impl Submitter {
         let Some(job) = rows.job(&self.session_id, &self.start.name)? else {
             return Ok(None);
         };
-        Ok((first_submit(state, job.submitted)? <= self.start.submitted).then_some(job))
+        Ok((FirstRun::of(state, &job)?.submitted <= self.start.submitted).then_some(job))
+    }
+
+    /// Whether later work may have submitted the child again. A serial job that has succeeded promises no order for its children.
+    fn is_superseded(
+        &self,
+        state: &StateStore,
+        rows: &StateView<'_>,
+        job: Option<&JobRow>,
+    ) -> Result<bool, Failure> {
+        Ok(match (job, self.start.next_ms) {
+            (None, next_ms) => next_ms > 0,
+            (Some(cron), next_ms @ 1..) => cron.started_ms >= next_ms,
+            (Some(job), 0) => {
+                (job.state() != JobState::Succeeded || is_scheduled(rows, job)?)
+                    && later_job(state, rows, job)?.is_some()
+            }
+        })
     }
 
     /// Whether the attempt has recorded an entry. The log knows this even if the job or its journal is gone.
@@ -218,19 +244,5 @@ impl Submitter {
             is_entry || event.position <= self.started || searched == SEARCHED_EVENTS_MAX
         })?;
         Ok(found.is_some_and(|event| event.position > self.started))
-    }
-}
-
-/// Follows a job's retries back to the position of its first submit.
-fn first_submit(state: &StateStore, mut submitted: u64) -> Result<u64, Failure> {
-    loop {
-        let retried = submit_event_at(state, submitted)?.retried;
-        if retried == 0 {
-            return Ok(submitted);
-        }
-        match event_at(state, retried)?.payload {
-            Payload::JobEnded(end) => submitted = end.submitted,
-            _ => return Ok(submitted),
-        }
     }
 }

@@ -12,7 +12,7 @@ use snakepit_machine::{
     check_job_name, submit_digest,
 };
 use snakepit_proto::session::{RerunJobRequest, RetryPlan};
-use snakepit_schedule::{cron, current_tool, is_run};
+use snakepit_schedule::{cron, current_tool, is_scheduled};
 use snakepit_storage::{StateStore, StateView};
 
 use super::outline::{Outline, entry_at, journal_positions};
@@ -92,6 +92,7 @@ impl Jobs {
                 0 => outline.final_failure(),
                 number => Some(number),
             };
+            risks.extend(risks::of_job(state, rows, &job, &outline)?);
             if let Some(cut) = cut {
                 risks.extend(risks::of_cut(state, rows, &outline, cut)?);
             }
@@ -226,7 +227,8 @@ impl Jobs {
         // If a schedule's tool was renamed, its run would wait forever under the old name.
         let renamed_tool =
             current_tool(&replica.state.rows(), job)?.filter(|tool| is_renamed(job, tool));
-        let is_run = is_run(&replica.state.rows(), job)?;
+        let now_ms = self.now_ms(context).await?;
+        let is_due_run = submitted.due_ms <= now_ms && is_scheduled(&replica.state.rows(), job)?;
         Ok(SubmitJob {
             name: submitted.name,
             replace: Replace::EndedAt(job.position),
@@ -243,10 +245,9 @@ impl Jobs {
             without_session: job.without_session,
             start_ms: match job.cron.as_str() {
                 // A run has no arguments, so only its due time says what to process.
-                "" if is_run => submitted.due_ms,
+                "" if is_due_run => submitted.due_ms,
                 "" => 0,
-                text => cron::next_run_ms(text, self.now_ms(context).await?)
-                    .map_err(Failure::Invalid)?,
+                text => cron::next_run_ms(text, now_ms).map_err(Failure::Invalid)?,
             },
             cron: submitted.cron,
             // Older state machine versions reject the retry if one of these dependencies has been pruned.

@@ -1,14 +1,16 @@
-//! What a retry could get wrong, according to the journals of a job and its ancestors.
+//! What a retry could get wrong, according to the history of a job and the journals of its ancestors.
 //!
-//! A journal doesn't tell a compensation from other work, so every doubt counts as a risk. The in-memory client has the same
-//! rules in `python/src/snakepit/_testing/_risks.py`.
+//! A retry is risky unless it is known to be safe. A journal doesn't tell a compensation from other work, so every doubt
+//! counts. The in-memory client has the same rules in `python/src/snakepit/_testing/_risks.py`.
 
-use snakepit_machine::stored::JobEntryRecorded;
-use snakepit_machine::{EntryPhase, JobRow, JobRows as _, JobState};
+use snakepit_machine::{EntryPhase, JobRow, JobRows as _, JobState, Payload};
 use snakepit_proto::session::RetryRisk;
 use snakepit_storage::{StateStore, StateView};
 
-use super::outline::{Outline, first_number, is_failure, journal_positions};
+use super::entry::{Effect, Entry, Kind, Outcome};
+use super::job_events;
+use super::outline::{Outline, journal_positions};
+use super::superseded::later_job;
 use crate::failure::Failure;
 
 /// Maximum number of risks that a cut reports.
@@ -22,6 +24,43 @@ pub(super) fn risk(kind: &str, job: &str, message: String) -> RetryRisk {
     }
 }
 
+/// The risks of running a job again, wherever its journal is cut.
+pub(super) fn of_job(
+    state: &StateStore,
+    rows: &StateView<'_>,
+    job: &JobRow,
+    outline: &Outline,
+) -> Result<Vec<RetryRisk>, Failure> {
+    let mut risks = Vec::new();
+    if let Some(later) = later_job(state, rows, job)? {
+        let message = format!("the later job {} may have superseded it", later.id());
+        risks.push(risk("superseded", &later.id(), message));
+    }
+    if has_run_unrepeatably(state, job)? {
+        let message = "it has started, and isn't declared safe to repeat".to_owned();
+        risks.push(risk("effect", "", message));
+    }
+    let mut entries = outline.entries_from(0);
+    if let Some(Entry { name, number, .. }) = entries.find(|it| it.effect == Effect::Unknown) {
+        let message = format!("this node doesn't know what {name} (entry {number}) does");
+        risks.push(risk("repeat", "", message));
+    }
+    Ok(risks)
+}
+
+/// Workflows are repeatable, and a cron job resumes with its next run.
+fn has_run_unrepeatably(state: &StateStore, job: &JobRow) -> Result<bool, Failure> {
+    if job.state().is_open() || !job.cron.is_empty() {
+        return Ok(false);
+    }
+    for event in job_events(state, job.last_event, job.submitted) {
+        if let Payload::JobStarted(start) = event?.payload {
+            return Ok(!start.rules.is_some_and(|rules| rules.repeatable));
+        }
+    }
+    Ok(false)
+}
+
 /// The risks of dropping a job's operations from entry `cut` on.
 pub(super) fn of_cut(
     state: &StateStore,
@@ -30,15 +69,26 @@ pub(super) fn of_cut(
     cut: u32,
 ) -> Result<Vec<RetryRisk>, Failure> {
     let (mut risks, mut has_read) = (Vec::new(), false);
-    for entry in outline.operations_from(cut) {
-        let (name, number) = (&entry.operation, entry.number);
+    for entry in outline.entries_from(cut) {
+        let (name, number) = (&entry.name, entry.first_number());
+        if entry.outcome == Outcome::Unstorable {
+            let message = format!("{name} (entry {number}) has run, and runs again");
+            risks.push(risk("repeat", "", message));
+        }
+        if entry.start > 0 {
+            continue;
+        }
         let children = outline.children(entry);
-        let is_submit = entry.kind != "step" && name == "submit" && !children.is_empty();
-        let is_done = entry.kind == "session" && outline.outcome(number) == "ok";
-        has_read |= entry.kind == "session" && ["get", "get_many"].contains(&&**name);
-        // Its value may build on the one that it replaces, as a balance does.
-        let is_update = is_done && has_read && name == "set";
-        if is_update || (has_had_effect(outline, entry) && !is_submit) {
+        // Even a read that has failed tells that a variable is missing.
+        has_read |= entry.effect == Effect::Read;
+        let can_repeat = match outline.effect(entry) {
+            Effect::None | Effect::Read => false,
+            // Its value may build on the one that it replaces, as a balance does.
+            Effect::Overwrite => has_read,
+            Effect::Submit => children.is_empty() || entry.may_observe_any,
+            Effect::Change | Effect::Unknown => true,
+        };
+        if can_repeat {
             let message = format!("{name} (entry {number}) has succeeded, and can happen again");
             risks.push(risk("repeat", "", message));
         } else if let Some(wait) = restarted_wait(outline, entry) {
@@ -57,24 +107,20 @@ pub(super) fn of_cut(
 }
 
 /// Setting or deleting a variable doesn't count, because doing it twice changes nothing.
-fn has_had_effect(outline: &Outline, entry: &JobEntryRecorded) -> bool {
-    let writes = ["add", "extend", "pop_last", "submit", "commit", "transact"];
-    let is_effect = match entry.kind.as_str() {
-        "step" => entry.operation != "result" || outline.observed(entry.number).is_empty(),
-        "relay" | "ask" => true,
-        "session" => writes.contains(&&*entry.operation),
-        _ => false,
-    };
-    is_effect && outline.outcome(entry.number) == "ok"
+fn has_had_effect(outline: &Outline, entry: &Entry) -> bool {
+    matches!(
+        outline.effect(entry),
+        Effect::Submit | Effect::Change | Effect::Unknown
+    )
 }
 
 /// A signal that has arrived is delivered again at once, and a cancelled timer has delayed nothing.
-fn restarted_wait(outline: &Outline, entry: &JobEntryRecorded) -> Option<&'static str> {
-    match (entry.kind.as_str(), outline.outcome(entry.number)) {
-        ("timer", "" | "ok") => Some("timer"),
-        ("signal", "" | "timeout") => Some("wait for a signal"),
-        ("jobs", "timeout") => Some("wait for a job"),
-        ("ask", _) => Some("wait for an answer"),
+fn restarted_wait(outline: &Outline, entry: &Entry) -> Option<&'static str> {
+    match (entry.kind, outline.outcome(entry)) {
+        (Kind::Timer, Outcome::Pending | Outcome::Ok) => Some("timer"),
+        (Kind::Signal, Outcome::Pending | Outcome::Timeout) => Some("wait for a signal"),
+        (Kind::Jobs, Outcome::Timeout) => Some("wait for a job"),
+        (Kind::Ask, _) => Some("wait for an answer"),
         _ => None,
     }
 }
@@ -123,11 +169,10 @@ pub(super) struct Child {
 /// How a workflow in this state has moved on, if it has. It still needs its child unless something has gone wrong since it
 /// last turned to that child, and its own retry would not take that back.
 pub(super) fn moved_on(parent: &Outline, state: JobState, child: &Child) -> Option<&'static str> {
-    let observes =
-        |entry: &JobEntryRecorded| parent.observed(first_number(entry)).contains(&child.id);
     let mut operations = parent.operations_from(0);
-    let latest =
-        operations.rfind(|entry| observes(entry) || parent.children(entry).contains(&child.id));
+    let latest = operations.rfind(|entry| {
+        entry.observed.contains(&child.id) || parent.children(entry).contains(&child.id)
+    });
     let since = match latest {
         Some(entry) => entry.number,
         None if parent.has_ever_submitted(&child.id) => return Some("was rerun without it"),
@@ -142,17 +187,18 @@ pub(super) fn moved_on(parent: &Outline, state: JobState, child: &Child) -> Opti
         _ => u32::MAX,
     };
     // A fan-out waits for all of its children before it reads their results.
-    let has_failed_at_result = parent.entries_from(cut).any(|end| end.kind == "jobs");
-    let gets_outcome = |entry: &JobEntryRecorded| match entry.operation.as_str() {
-        "wait_for" => entry.start > 0 && !has_failed_at_result,
+    let has_failed_at_result = parent.entries_from(cut).any(|end| end.kind == Kind::Jobs);
+    let gets_outcome = |entry: &Entry| match entry.is_join() {
+        true => entry.start > 0 && !has_failed_at_result,
         // An open workflow is about to get the outcome that it waits for.
-        _ => !entry.outcome.is_empty() || state.is_open(),
+        false => entry.outcome != Outcome::Pending || state.is_open(),
     };
     let mut kept = parent
         .entries_from(since)
         .take_while(|entry| entry.number < cut);
     let how = kept.find_map(|entry| {
-        if child.is_outcome_replaced && gets_outcome(entry) && observes(entry) {
+        if child.is_outcome_replaced && gets_outcome(entry) && parent.may_observe(entry, &child.id)
+        {
             return Some("has seen its outcome, and moved on");
         }
         is_setback(entry).then_some("has moved on after a failure, a timeout or a stop")
@@ -166,11 +212,15 @@ pub(super) fn moved_on(parent: &Outline, state: JobState, child: &Child) -> Opti
 /// Whether a workflow has had an effect after it could learn that a child is no longer wanted: from the child itself, or from
 /// any wait `since` it last turned to that child.
 fn has_acted_after_news(parent: &Outline, child: &String, since: u32) -> bool {
-    let mut ends = parent.entries_from(0).filter(|end| !end.outcome.is_empty());
-    let news = ends.find(|end| {
-        let is_wait = ["timer", "signal", "ask"].contains(&&*end.kind) || end.operation == "jobs";
-        (is_wait && end.outcome == "ok" && end.number > since)
-            || parent.observed(first_number(end)).contains(child)
+    let mut operations = parent.operations_from(0);
+    let submit = operations.find(|entry| parent.children(entry).contains(child));
+    let submitted = submit.map_or(0, |entry| entry.number);
+    let news = parent.entries_from(0).find(|end| {
+        let is_wait = matches!(end.kind, Kind::Timer | Kind::Signal | Kind::Ask);
+        (is_wait && end.outcome == Outcome::Ok && end.number > since)
+            || (end.outcome != Outcome::Pending
+                && end.number > submitted
+                && parent.may_observe(end, child))
     });
     news.is_some_and(|news| {
         parent
@@ -179,7 +229,8 @@ fn has_acted_after_news(parent: &Outline, child: &String, since: u32) -> bool {
     })
 }
 
-fn is_setback(entry: &JobEntryRecorded) -> bool {
-    let has_given_up = entry.kind != "timer" && ["timeout", "cancelled"].contains(&&*entry.outcome);
-    is_failure(entry) || has_given_up || entry.phase == EntryPhase::Stop.name()
+fn is_setback(entry: &Entry) -> bool {
+    let has_given_up =
+        entry.kind != Kind::Timer && matches!(entry.outcome, Outcome::Timeout | Outcome::Cancelled);
+    entry.is_failure() || has_given_up || entry.phase == Some(EntryPhase::Stop)
 }

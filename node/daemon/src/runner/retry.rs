@@ -242,7 +242,7 @@ pub(super) fn lost_attempt(failure: &Failure, attempt: &Attempt) -> Stop {
     let is_last = losses >= attempt.rules.losses_max();
     Stop::Lost(match (attempt.rules.repeatable, is_last) {
         (false, _) => format!(
-            "{cause}; hint: check what the job has done, and use snakepit job retry --skip-risky; with idempotent=True, it starts again by itself"
+            "{cause}; hint: check what the job has done before you use snakepit job retry; with idempotent=True, it starts again by itself"
         ),
         (true, true) => format!(
             "the job was lost {losses} times: {cause}; hint: see snakepit worker ls --wide, and then use snakepit job retry --skip-risky"

@@ -143,8 +143,9 @@ class Job(Generic[T_co]):
         or from the entry with this number. Later steps run again, with new idempotency keys if they had
         succeeded. This needs the role `admin`, and raises NotFound if the job has no such step.
 
-        A retry is risky if the job's parent has moved on, or if it would repeat a success, leave a child open
-        or restart a wait. That logs a warning, or with `skip_risky` raises Refused and changes nothing.
+        A retry is risky if it could repeat an effect, leave a child open or restart a wait, if the job's
+        parent has moved on, or if later work has superseded it. That logs a warning, or with `skip_risky`
+        raises Refused and changes nothing.
         """
         self._checked_sender().run(Retry(jobs.step_text(from_step), skip_risky).run(self._address))
         return self

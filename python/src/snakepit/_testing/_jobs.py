@@ -145,6 +145,7 @@ class Jobs:
         with self._lock:
             job = self._find(request.session_id, request.name)
             start = self._workflows.find_entry(job, request.from_step) if request.from_step else 0
+            self._give_turns()
             risks = _risks.find(self._jobs, job, start)
             return sessions.RetryPlan(from_entry=start, risks=risks, risks_checked=True)
 
@@ -270,6 +271,9 @@ class Jobs:
         )
         job = self._jobs[session_id, submit.name] = Stored(submit, shown, key, due_ms, submitter, parent)
         self._open[job] = None
+        spec = self._find_tool(submit.tool) or pb.ToolSpec()
+        job.is_serial = self._is_serial(job)
+        job.is_repeatable = _is_repeatable(submit, spec)
         return job
 
     def _stop(self, job: Stored) -> bool:
@@ -310,7 +314,7 @@ class Jobs:
         again = self._add(session_id, job.submit, cause, job.key, self._now_ms)
         again.awaited, again.steps = awaited, job.steps
         again.submitter = job.submitter
-        again.parent = job.parent
+        again.parent, again.first_ended = job.parent, job.first_ended
         again.journal = Journal(job.journal.entries, job.journal.retries, job.journal.waits, is_retried=True)
         again.retried = (*job.retried, job.shown.position)
         return again
@@ -328,6 +332,7 @@ class Jobs:
         job.shown.ClearField("progress")
         job.shown.blocked = False
         job.ended = next(self._memory.positions)
+        job.first_ended = job.first_ended or job.ended
         job.journal.waits = {
             start: wait for start, wait in job.journal.waits.items() if wait.answer is not None
         }
@@ -579,6 +584,13 @@ class Jobs:
         )
         shown.state, shown.due_ms = "waiting", _real_ms() + job.due_ms
         shown.ClearField("progress")
+
+
+def _is_repeatable(submit: sessions.Submit, spec: pb.ToolSpec) -> bool:
+    retries = submit.retries if submit.HasField("retries") else spec.durable.retries
+    is_marked = spec.metadata.get("idempotent") == "true"
+    is_idempotent = submit.idempotent if submit.HasField("idempotent") else is_marked
+    return spec.atomic or MARK in spec.metadata or retries > 0 or is_idempotent
 
 
 def _still_waiting(job: sessions.Job) -> errors.StillRunning:

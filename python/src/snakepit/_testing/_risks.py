@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Final
 
 from snakepit._proto.events_v1_pb2 import JobEntryRecorded
-from snakepit._proto.session_v1_pb2 import RetryRisk, StepResult
+from snakepit._proto.session_v1_pb2 import RetryRisk
 from snakepit._testing._stored_job import Stored
 from snakepit.worker._workflows._cuts import final_failure
 from snakepit.worker._workflows._journal import _decode
 from snakepit.worker._workflows._model import NEVER, Entry
+from snakepit.worker._workflows._requests import READS
 
 Jobs = Mapping[tuple[str, str], Stored]
 
-_WRITES: Final = ("add", "extend", "pop_last", "submit", "commit", "transact")
+_READS: Final = (*READS.values(), "stopped")
+_OVERWRITES: Final = ("set", "delete")
 # By kind and outcome.
 _RESTARTED_WAITS: Final = {
     ("timer", ""): "timer",
@@ -37,46 +38,69 @@ class _Outline:
         remaining = {entry.number for entry in job.journal.remaining()}
         for stored in job.journal.entries:
             entry = _decode(stored)
-            self._add_jobs(entry.key, JobEntryRecorded.FromString(stored.entry), job.shown.session_id)
+            self._add_jobs(entry, JobEntryRecorded.FromString(stored.entry), job.shown.session_id)
             if entry.number in remaining:
                 self.entries.append(entry)
         self.outcomes = {entry.key: _outcome(entry) for entry in self.entries}
         self.operations = [entry for entry in self.entries if entry.kind and not entry.start]
 
-    def _add_jobs(self, key: str, entry: JobEntryRecorded, session_id: str) -> None:
-        children = self.children.setdefault(key, [])
-        observed = self.observed.setdefault(key, [])
-        children += [f"{name}@{session_id}" for name in entry.children]
-        observed += [f"{name}@{session_id}" for name in entry.wait.jobs]
-        match entry.kind, entry.operation, _arguments(entry):
-            case "relay", _, {"session": session, **submits}:
-                children += [f"{name}@{session}" for name in submits]
-            case "step", "result", {"job": str(job_id)}:
-                observed.append(job_id)
-            case "step", "cancel", {"names": list(names), **rest}:
-                observed += [f"{name}@{rest.get('session', session_id)}" for name in names]
-            case ("session", "status", {"name": name, **rest}) | ("step", "stop", {"name": name, **rest}):
-                observed.append(f"{name}@{rest.get('session', session_id)}")
+    def _add_jobs(self, entry: Entry, stored: JobEntryRecorded, session_id: str) -> None:
+        children = self.children.setdefault(entry.key, [])
+        observed = self.observed.setdefault(entry.key, [])
+        children += [f"{name}@{session_id}" for name in stored.children]
+        observed += [f"{name}@{session_id}" for name in stored.wait.jobs]
+        (children if entry.kind == "relay" else observed).extend(entry.jobs)
+
+    def may_observe(self, entry: Entry, job_id: str) -> bool:
+        """Whether an entry's operation may await, read or control a job."""
+        return job_id in self.observed[entry.key] or (entry.kind, entry.name) == ("session", "jobs")
 
     def has_had_effect(self, entry: Entry) -> bool:
         """Whether an operation has done something that must not happen twice."""
         is_step = entry.kind == "step" and not (entry.name == "result" and self.observed[entry.key])
-        is_write = entry.kind == "session" and entry.name in _WRITES
+        is_write = entry.kind == "session" and entry.name not in (*_READS, *_OVERWRITES)
         return (is_step or is_write or entry.kind in ("relay", "ask")) and self.outcomes[entry.key] == "ok"
 
 
 def find(jobs: Jobs, job: Stored, from_entry: int) -> Iterator[RetryRisk]:
     """The risks of a rerun from this entry, or with 0 of a plain retry."""
     yield from _of_ancestors(jobs, job, "parent")
-    outline, has_read = _Outline(job), False
-    for entry in outline.operations:
-        if not 0 < from_entry <= entry.number:
+    if (later := _later_job(jobs, job)) is not None:
+        message = f"the later job {later.id} may have superseded it"
+        yield RetryRisk(kind="superseded", job=later.id, message=message)
+    if not job.is_open and job.shown.attempt and not job.is_repeatable:
+        yield RetryRisk(kind="effect", message="it has started, and isn't declared safe to repeat")
+    if from_entry:
+        yield from _of_cut(jobs, _Outline(job), from_entry)
+
+
+def _later_job(jobs: Jobs, job: Stored) -> Stored | None:
+    """A serial job that has overtaken it. Schedules don't run in memory."""
+    if not job.is_serial or not job.first_ended:
+        return None
+    for other in jobs.values():
+        is_in_line = other.is_serial and other.shown.session_id == job.shown.session_id
+        has_begun = other.shown.attempt or (other.is_open and other.turn and not job.is_open)
+        if other is not job and is_in_line and has_begun and (other.ended or NEVER) > job.first_ended:
+            has_had_later_turn = job.shown.attempt and (other.first_ended or NEVER) > job.first_ended
+            if other.first_submitted > job.first_submitted or has_had_later_turn:
+                return other
+    return None
+
+
+def _of_cut(jobs: Jobs, outline: _Outline, cut: int) -> Iterator[RetryRisk]:
+    has_read = False
+    for entry in outline.entries:
+        if entry.number >= cut and _outcome(entry) == "unstorable":
+            message = f"{entry.name} (entry {entry.start}) has run, and runs again"
+            yield RetryRisk(kind="repeat", message=message)
+        if entry.number < cut or entry.start or not entry.kind:
             continue
         children = sorted(set(outline.children[entry.key]))
         is_submit = entry.kind != "step" and entry.name == "submit" and children
-        has_read |= entry.kind == "session" and entry.name in ("get", "get_many")
-        is_update = has_read and (entry.kind, entry.name, _outcome(entry)) == ("session", "set", "ok")
-        if is_update or (outline.has_had_effect(entry) and not is_submit):
+        has_read |= entry.kind == "session" and entry.name in _READS
+        is_overwrite = entry.kind == "session" and entry.name in _OVERWRITES and _outcome(entry) == "ok"
+        if (has_read and is_overwrite) or (outline.has_had_effect(entry) and not is_submit):
             message = f"{entry.name} (entry {entry.number}) has succeeded, and can happen again"
             yield RetryRisk(kind="repeat", message=message)
         elif wait := _RESTARTED_WAITS.get((entry.kind, outline.outcomes[entry.key])):
@@ -104,11 +128,19 @@ def _progress(child: Stored | None) -> str:
 
 
 def _of_ancestors(jobs: Jobs, job: Stored, relation: str) -> Iterator[RetryRisk]:
-    if job.parent is None or not job.parent.journal.entries:
+    if job.parent is None:
         return
     parent = jobs.get((job.parent.shown.session_id, job.parent.shown.name))
+    if parent is not None and parent.key != job.parent.key:
+        parent = None
+    if parent is not None and parent.shown.state != "succeeded" and _later_job(jobs, parent):
+        message = f"its {relation} {parent.id} may have been superseded by later work"
+        yield RetryRisk(kind="superseded", job=parent.id, message=message)
+        return
+    if not job.parent.journal.entries:
+        return
     is_outcome_replaced = not job.is_open and (relation == "parent" or job.shown.state != "succeeded")
-    if parent is None or parent.key != job.parent.key:
+    if parent is None:
         how = "no longer exists"
     elif not (how := _moved_on(parent, job.id, is_outcome_replaced=is_outcome_replaced)):
         yield from _of_ancestors(jobs, parent, "ancestor")
@@ -134,9 +166,9 @@ def _moved_on(parent: Stored, child: str, *, is_outcome_replaced: bool) -> str:
         if not since <= entry.number < cut:
             continue
         gets_outcome = entry.outcome is not None or parent.is_open
-        if entry.name == "wait_for":
+        if (entry.kind, entry.name) == ("jobs", "wait_for"):
             gets_outcome = entry.start > 0 and not has_failed_at_result
-        if is_outcome_replaced and gets_outcome and child in outline.observed[entry.key]:
+        if is_outcome_replaced and gets_outcome and outline.may_observe(entry, child):
             return "has seen its outcome, and moved on"
         has_given_up = entry.kind != "timer" and _outcome(entry) in ("timeout", "cancelled")
         if entry.has_failed or has_given_up or entry.phase == "stop":
@@ -148,9 +180,10 @@ def _moved_on(parent: Stored, child: str, *, is_outcome_replaced: bool) -> str:
 
 def _has_acted_after_news(parent: _Outline, child: str, since: int) -> bool:
     def is_news(end: Entry) -> bool:
-        is_wait = end.kind in ("timer", "signal", "ask") or end.name == "jobs"
-        return (is_wait and _outcome(end) == "ok" and end.number > since) or child in parent.observed[end.key]
+        has_waited = end.kind in ("timer", "signal", "ask") and _outcome(end) == "ok" and end.number > since
+        return has_waited or (end.number > submitted and parent.may_observe(end, child))
 
+    submitted = next((it.number for it in parent.operations if child in parent.children[it.key]), 0)
     news = next((end.number for end in parent.entries if end.outcome is not None and is_news(end)), NEVER)
     return any(entry.number > news and parent.has_had_effect(entry) for entry in parent.operations)
 
@@ -159,10 +192,3 @@ def _outcome(entry: Entry) -> str:
     if entry.has_failed:
         return "raised"
     return "" if entry.outcome is None else entry.outcome.status
-
-
-def _arguments(entry: JobEntryRecorded) -> Any:
-    try:
-        return json.loads(StepResult.FromString(entry.arguments).value.value)
-    except ValueError:
-        return None

@@ -44,6 +44,10 @@ class Stored:
     seen: int | None = None
     # The position of its end.
     ended: int = 0
+    # That of the first job that it repeats, or else its own.
+    first_ended: int = 0
+    is_serial: bool = False
+    is_repeatable: bool = False
     # The positions of the jobs that it repeats.
     retried: tuple[int, ...] = ()
     # What the worker has warned about in the latest attempt.
@@ -58,6 +62,11 @@ class Stored:
     def is_open(self) -> bool:
         """Whether it has not ended."""
         return self.shown.state in ops.OPEN
+
+    @property
+    def first_submitted(self) -> int:
+        """The position of the first job that it repeats, or else its own."""
+        return min(self.retried, default=self.shown.position)
 
     def is_at(self, position: int) -> bool:
         """Whether a request with this `position` means it."""

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value as Json, json};
-use snakepit_client::Client;
+use snakepit_client::{Client, DeclaredSchedule};
 use snakepit_config::parse_pool;
 use snakepit_local::project::{ENV_FILE, MANIFEST, Project};
 use snakepit_local::python;
@@ -108,7 +108,8 @@ pub(super) async fn list_schedules(client: &Client, pool: &str) {
             note!("warning: schedule {name} names the tool {tool}, which the project doesn't have");
         } else {
             note!(
-                "schedule {name} ({cron}) fires only when deployed; to run it now: {}",
+                "schedule {name} ({cron}) fires only when deployed; to run it now, {}; then: {}",
+                DeclaredSchedule::BEFORE_RUN,
                 it.run_command()
             );
         }

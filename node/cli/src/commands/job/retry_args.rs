@@ -14,8 +14,8 @@ pub(crate) struct RetryArgs {
     /// Rerun a workflow from the latest call of this step, or from the entry with this number in `job show`
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "STEP|NUMBER")]
     pub(super) from: Option<String>,
-    /// Skip and list each job whose parent has moved on, or that would repeat a success, leave a child open or restart a
-    /// wait
+    /// Skip and list each job whose retry isn't known to be safe, for example because it could repeat an effect, or
+    /// because later work has superseded it
     #[arg(long)]
     pub(super) skip_risky: bool,
     /// List the selected jobs, their risks and the effects that would repeat, without changing anything

@@ -35,6 +35,7 @@ pub(super) fn print(context: &Context, schedules: &[DeclaredSchedule]) -> Result
     context.table(COLUMNS, schedules)?;
     let verb = if paused.is_some() { "resume" } else { "pause" };
     note!("to {verb} {}: {}", example.name, example.pause_command());
-    note!("to run it now: {}", example.run_command());
+    let (precaution, command) = (DeclaredSchedule::BEFORE_RUN, example.run_command());
+    note!("to run it now, {precaution}; then: {command}");
     Ok(())
 }

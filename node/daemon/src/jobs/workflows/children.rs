@@ -10,7 +10,8 @@ use snakepit_storage::StateStore;
 use super::take_entry;
 use crate::failure::Failure;
 use crate::jobs::Jobs;
-use crate::jobs::outline::{in_other_sessions, journal_positions};
+use crate::jobs::entry::Entry;
+use crate::jobs::outline::journal_positions;
 use crate::jobs::read::submit_event_at;
 use crate::replica::events::event_at;
 use crate::request::RequestContext;
@@ -64,7 +65,8 @@ impl Jobs {
                     ids.extend(child.map(|child| child.id()));
                 }
                 if may_read_values {
-                    ids.extend(in_other_sessions(&entry).unwrap_or_default());
+                    let entry = Entry::decode(&entry, &job.session_id);
+                    ids.extend(entry.dependencies_outside(&job.session_id));
                 }
                 if ids.len() >= CHILDREN_MAX {
                     break;

@@ -20,7 +20,7 @@ use snakepit_machine::{JobRow, JobRows as _, Rejection};
 
 pub(super) use self::questions::Audience;
 use super::Jobs;
-use super::operations::take_entry;
+use super::entry::take_entry;
 use crate::failure::Failure;
 use crate::request::RequestContext;
 

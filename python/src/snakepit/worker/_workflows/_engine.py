@@ -275,7 +275,7 @@ class Engine:
             self.block(
                 f"{describe(entry)} has run, but its result can't be stored",
                 "`snakepit job show` says why; fix the step, and run it again under the same idempotency key "
-                f"with `snakepit job retry --from {entry.number} --skip-risky`",
+                f"with `snakepit job retry --from {entry.number}`",
             )
         self.pending.remove(operation)
         self.retimed_ms.pop(operation.number, None)

@@ -57,7 +57,8 @@ _BATCH_BYTES_MAX: Final = 256 << 10
 _ENTRY_BYTES: Final = 8 << 10
 # The pause before the next attempt, if the cluster has failed a request.
 _INTERRUPTION_MS: Final = 2000
-# The fields of an entry that only the worker reads. `state` has them as a line of JSON, and then the data.
+# `state` has these fields of an entry as a line of JSON, and then the data. The node's `jobs/entry.rs` reads
+# some of them.
 _STATE_FIELDS: Final = (
     "key",
     "time_ms",
@@ -74,6 +75,7 @@ _STATE_FIELDS: Final = (
     "digests",
     "saw_stop",
     "resumed_ms",
+    "jobs",
 )
 _state_of: Final = operator.attrgetter(*_STATE_FIELDS)
 _STATE_ENCODER: Final = json.JSONEncoder(separators=(",", ":"))

@@ -163,6 +163,8 @@ class Operation:
     options: Sequence[Any] = ()
     # Whether it only submits jobs. They outlive a cut, so it isn't repeated.
     is_submit: bool = False
+    # The ids of the jobs that it reads, controls or submits to another session.
+    jobs: Sequence[str] = ()
     # The arguments of a function, as the workflow has passed them.
     passed: object = None
     # Whether a try in this attempt has needed archived events that the node can't read.
@@ -266,6 +268,8 @@ class Entry:
     digests: Mapping[str, str] | None = None
     full_arguments: bytes = b""
     saw_stop: bool = False
+    # In an operation's first entry: `Operation.jobs`.
+    jobs: Sequence[str] = ()
     # In an attempt's first entry: the function's clock since the previous one.
     resumed_ms: int = 0
     # In a stored end: whether a step, a called tool or an awaited job has failed.

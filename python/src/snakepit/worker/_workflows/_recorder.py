@@ -315,6 +315,7 @@ class Recorder:
             entry.name = operation.name
             entry.start = operation.number
             entry.is_cancelled = operation.is_cancelled
+            entry.jobs = () if entry.start else operation.jobs
         if operation is None or changes is None:
             self._journal.stage(entry, operation)
         else:

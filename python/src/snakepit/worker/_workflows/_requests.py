@@ -48,7 +48,7 @@ from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX, Plan, canoni
 from snakepit.worker._workflows._previews import preview
 
 # The names of operations, by method. Reads are recorded, and the others are steps.
-_READS: Final = {
+READS: Final = {
     "GetVariable": "get",
     "GetVariables": "get_many",
     "ListVariables": "list_variables",
@@ -100,7 +100,7 @@ class Requests:
         is_own = self.is_own(getattr(request, "session_id", self._storage_session))
         if not is_own:
             method = replace(method, metadata=(*method.metadata, _ALL_SESSIONS))
-        if method.name in _READS and (is_own or method.name == "GetJob"):
+        if method.name in READS and (is_own or method.name == "GetJob"):
             return self._read(method, request)
         if method.name in _writes.WRITES and is_own:
             return self._write(method, request)
@@ -141,6 +141,19 @@ class Requests:
                 subject["session"] = value
         return subject
 
+    def _named_jobs(self, request: Any) -> list[str]:
+        match request:
+            case sessions.GetJobRequest() | sessions.StopJobRequest() | sessions.RetryJobRequest():
+                names = [request.name]
+            case sessions.CancelJobsRequest():
+                names = list(request.names)
+            case sessions.CommitRequest():
+                names = [submit.name for submit in request.submits]
+            case _:
+                return []
+        session_id = self._storage_session if self.is_own(request.session_id) else request.session_id
+        return [f"{name}@{session_id}" for name in names]
+
     # --- operations with one entry ---
 
     def session_operation(self, name: str, arguments: object, run: Callable[[], Outcome]) -> Request:
@@ -161,7 +174,8 @@ class Requests:
         def run() -> Outcome:
             return Outcome("ok", _record_response(self._journal.read(method, request)))
 
-        operation = self.session_operation(_READS[method.name], self._subject(request), run)
+        operation = self.session_operation(READS[method.name], self._subject(request), run)
+        operation.jobs = self._named_jobs(request)
         return Plan(operation, lambda recorded: method.response.FromString(recorded.data))
 
     def _write(self, method: Method[Any, Any], request: Any) -> Plan:
@@ -274,7 +288,7 @@ class Requests:
                 return await transport.unary(method, request, timeout_s=timeout_s)
 
         code = StepCode(send_async if is_async else send, record or _record_response, is_async)
-        operation = StepCall(kind, name, canonical(arguments), code=code)
+        operation = StepCall(kind, name, canonical(arguments), jobs=self._named_jobs(request), code=code)
         return Plan(operation, lambda recorded: method.response.FromString(recorded.data))
 
     def _relay(self, method: Method[Any, Any], request: sessions.CommitRequest, *, is_async: bool) -> Plan:

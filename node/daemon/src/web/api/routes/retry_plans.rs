@@ -18,10 +18,10 @@ pub(super) struct RetryPlan {
 
 #[derive(Clone, Serialize, JsonSchema)]
 pub(super) struct RetryRisk {
-    /// A success can repeat, a parent has moved on, a child stays open, or a wait starts again.
-    #[schemars(extend("enum" = ["repeat", "parent", "child", "wait"]))]
+    /// A success can repeat, a parent has moved on, a child stays open, a wait starts again, later work may have superseded the job, or it isn't safe to repeat.
+    #[schemars(extend("enum" = ["repeat", "parent", "child", "wait", "superseded", "effect"]))]
     kind: String,
-    /// The id of that parent or child.
+    /// The id of that parent, child or later job.
     job: Option<String>,
     message: String,
 }

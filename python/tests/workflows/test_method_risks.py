@@ -26,6 +26,13 @@ def shop(request, tmp_path):
             yield Shop(client, tmp_path)
 
 
+def cases(*kinds):
+    """The in-memory client has no programs."""
+    calls = [(kind, method) for kind in kinds for method in CALLS[kind]]
+    found = [("node", *it) for it in calls] + [("memory", *it) for it in calls if it[1] != "Session.programs"]
+    return pytest.mark.parametrize(("shop", "kind", "method"), found, indirect=["shop"])
+
+
 def wait_until_stuck(shop, job):
     def is_stuck():
         if shop.nodes is None:
@@ -61,9 +68,7 @@ def test_every_method_is_classified():
     assert sorted(name for calls in CALLS.values() for name in calls) == sorted(public)
 
 
-@pytest.mark.parametrize(
-    ("kind", "method"), [(kind, name) for kind in ("read", "harmless") for name in CALLS[kind]]
-)
+@cases("read", "harmless")
 def test_a_rerun_without_risks_changes_nothing(shop, kind, method):
     def state():
         return dict(shop.session.items()), sorted(job.name for job in shop.session.jobs())
@@ -75,14 +80,14 @@ def test_a_rerun_without_risks_changes_nothing(shop, kind, method):
     assert "ConnectionError" in job.status().reason
 
 
-@pytest.mark.parametrize("method", CALLS["read"])
-def test_a_set_after_any_read_is_risky(shop, method):
-    assert rerun(shop, after_outage(shop, method, "read", then_set=True)).startswith("set (entry")
+@cases("read")
+def test_a_set_after_any_read_is_risky(shop, kind, method):
+    assert rerun(shop, after_outage(shop, method, kind, then_set=True)).startswith("set (entry")
 
 
-@pytest.mark.parametrize("method", CALLS["risky"])
-def test_every_other_effect_is_risky(shop, method):
-    risks = rerun(shop, after_outage(shop, method, "risky"))
+@cases("risky")
+def test_every_other_effect_is_risky(shop, kind, method):
+    risks = rerun(shop, after_outage(shop, method, kind))
     assert "has succeeded" in risks or "starts again" in risks
     assert "doesn't know" not in risks
 

@@ -190,9 +190,10 @@ class _Builder:
 
     def _fields(self, parsed: Type) -> Schema:
         kind = parsed.origin
-        # Python writes the signature into the docstring of a class that has none.
-        text = vars(kind).get("__doc__") or ""
-        description, texts = _docstrings.parse("" if text.startswith(f"{kind.__name__}(") else text)
+        # A class without a docstring gets its signature, or since Python 3.15 a descriptor that computes it.
+        text = vars(kind).get("__doc__")
+        is_written = isinstance(text, str) and not text.startswith(f"{kind.__name__}(")
+        description, texts = _docstrings.parse(str(text) if is_written else "")
         fields = [
             dataclasses.replace(field, description=field.description or texts.get(field.name, ""))
             for field in parsed.fields

@@ -61,8 +61,7 @@ impl DeclaredSchedule {
     }
 
     /// What a user must do before [`Self::run_command`].
-    pub const BEFORE_RUN: &str =
-        "first delete any variable that it waits for, or it consumes an earlier run's signal";
+    pub const BEFORE_RUN: &str = "first let open runs end and delete any variable that it waits for, or it can consume another run's signal";
 
     /// The command that runs its tool now.
     pub fn run_command(&self) -> String {

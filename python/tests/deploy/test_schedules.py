@@ -180,7 +180,7 @@ def test_the_hint_for_a_manual_run_keeps_it_from_an_earlier_signal(deployer: Dep
         command = [os.environ["SNAKEPIT_BIN"], "pool", "show", "app", "--endpoints", cluster.endpoints[0]]
         hints = subprocess.run(command, capture_output=True, text=True, check=True).stderr
         precaution, submit = hints.partition("to run it now, ")[2].split("; then: snakepit ")
-        assert precaution.startswith("first delete any variable that it waits for")
+        assert precaution.startswith("first let open runs end and delete any variable that it waits for")
         assert precaution in console_page(deployer).replace("&#39;", "'")
         session = client.session(SESSION)
         for _ in range(2):

@@ -117,7 +117,9 @@ def test_requests_are_skipped_during_a_refresh(client, session, effects):
     (effects / "refresh").unlink()
 
 
-def test_requests_resume_after_all_jobs_were_cancelled(client, session, effects):
+def test_a_flag_that_no_job_clears_expires(client, session, effects):
+    session["refreshing_until"] = 1e12
+    assert not client.call("request_refresh", session).value
     session["refreshing_until"] = 1.0
     assert client.call("request_refresh", session).value
     wait_for_jobs(session)
@@ -147,7 +149,7 @@ def test_each_month_is_billed_once_while_the_billing_day_changes(session, recipe
     session.job("bill-2026-01").result(timeout_s=WAIT_S)
     launch_on(1, 20)
     recipes.set_billing_day(session, 31)
-    launch_on(2, 28)
+    assert len(launch_on(2, 27)) == 1
     assert len(launch_on(3, 10)) == 2
     recipes.set_billing_day(session, 5)
     assert launch_on(3, 11) == ["bill-2026-01", "bill-2026-02", "bill-2026-03"]

@@ -23,6 +23,10 @@ from snakepit.worker._workflows._outcomes import exception_of, failure
 from tests.workflows.programs import Declined
 
 
+class GaveUp(Exception):
+    pass
+
+
 @dataclasses.dataclass(frozen=True)
 class Frozen(Exception):
     amount: int
@@ -122,6 +126,8 @@ def test_a_validation_error_keeps_its_details():
         subprocess.CalledProcessError(1, "PIN=hunter2 pay"),
         subprocess.CalledProcessError(1, "pay 'hunter2'"),
         subprocess.CalledProcessError(1, ["pay hunter2"]),
+        subprocess.TimeoutExpired("'pay' hunter2", 1),
+        GaveUp(f"after 3 tries: {subprocess.CalledProcessError(1, ['mysql', '-phunter2'])}"),
         subprocess.CalledProcessError(1, b"pay hunter2"),
         RuntimeError("Command ['mysql', '-phunter2'] returned non-zero exit status 1."),  # Python 3.15
         subprocess.TimeoutExpired("pay \\\n'hunter2'", 1),

@@ -188,6 +188,22 @@ def test_so_does_a_secret_beside_an_exception_or_a_value_that_cannot_be_stored(m
     assert "gets Moved.target" not in handled({"file": object(), "tries": 2})[1]
 
 
+@pytest.mark.parametrize(("text", "is_redacted"), [(f"d-{KEY}", True), ("no such template", False)])
+def test_so_does_a_redacted_message_of_an_own_exception(monkeypatch, text, is_redacted):
+    @step(retries=0)
+    def send():
+        error = Moved()
+        error.args = (text,)
+        raise error
+
+    def handler(*_):
+        with pytest.raises(Moved):
+            send()
+
+    monkeypatch.setenv("PASSWORD_RESET_TEMPLATE", f"d-{KEY}")
+    assert ("gets Moved.args" in reason(handler)) == is_redacted
+
+
 @pytest.mark.parametrize("has_context", [False, True])
 def test_only_an_own_message_without_a_context_keeps_its_link(has_context):
     def confirm():

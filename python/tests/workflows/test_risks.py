@@ -98,15 +98,17 @@ def test_a_serial_job_and_its_children_are_superseded_once_a_later_one_has_begun
     shop.submit("family", "unordered", program=CHARGE)
     shop.submit("in_order", "not-due", program=CHARGE, delay_s=3600)
     expected = {
-        "a": "the later job b may have superseded it",
+        "a": "the job b may have superseded it",
         "a.0": "its parent a may have been superseded by later work",
     }
     assert risks(shop) == expected
     shop.session.job("b").retry(skip_risky=True)
     wait_until(lambda: shop.settle()["failed"] == 4)
+    assert risks(shop) == expected
+    # What b has recorded may be outdated now.
     shop.session.job("a").retry()
     wait_until(lambda: shop.settle()["failed"] == 4)
-    assert risks(shop) == expected
+    assert sorted(risks(shop)) == ["a", "a.0", "b", "b.0"]
 
 
 def test_serial_jobs_that_were_cancelled_before_their_turn_are_retried_in_order(shop):
@@ -117,7 +119,7 @@ def test_serial_jobs_that_were_cancelled_before_their_turn_are_retried_in_order(
     jobs[1].retry(skip_risky=True)
     found = risks(shop, state="cancelled")
     shop.client.resume_jobs()
-    assert found == {"c": "the later job a may have superseded it"}
+    assert found == {"c": "the job a may have superseded it"}
 
 
 def test_a_job_that_has_started_is_risky_unless_it_is_repeatable(shop):
@@ -125,6 +127,9 @@ def test_a_job_that_has_started_is_risky_unless_it_is_repeatable(shop):
         shop.submit("pay_both", "plain")
         shop.submit("pay_both", "declared", idempotent=True)
     shop.submit("pay_both", "unstarted", delay_s=3600).cancel()
+    shop.client.pause_jobs()
+    shop.session.job("plain").retry().cancel()
+    shop.client.resume_jobs()
     found = risks(shop, state=["failed", "cancelled"])
     assert found == {"plain": "it has started, and isn't declared safe to repeat"}
 
@@ -185,6 +190,7 @@ def test_a_job_that_is_no_workflow_does_not_hold_back_its_follow_ups(shop):
     [
         (["status", SHIP], None),
         (["seq", ["fallback", SHIP], ["credit"]], "set (entry 6) has succeeded"),
+        (["seq", ["credit"], ["status", SHIP]], "set (entry 5) has succeeded"),
         (["seq", ["fallback", SHIP], DETACHED], "its child a.1.0 may have had an effect"),
         (["saga", SHIP], "undo (entry 3) has succeeded"),
         (["seq", ["fallback", SHIP], ["sleep"]], "the timer (entry 5) starts again"),
@@ -199,6 +205,12 @@ def test_a_rerun_names_what_it_drops(shop, program, risk):
     after_outage(shop, program)
     found = risks(shop, name="a", state=["failed", "waiting", "succeeded"], from_step="ship")
     assert risk in found["a"] if risk else not found
+
+
+def test_a_rerun_names_a_signal_that_may_have_approved_an_earlier_result(shop):
+    shop.session["packed"] = True
+    after_outage(shop, ["seq", CHARGE, ["seq", ["signal"], SHIP]])
+    assert risks(shop, from_step="charge")["a"].endswith("the earlier signal (entry 3) is delivered again")
 
 
 def test_a_child_belongs_to_a_rerun_only_once_that_has_submitted_it_again(shop):

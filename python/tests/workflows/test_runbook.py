@@ -132,8 +132,12 @@ def collect_invoices():
 
 @durable(idempotent=True)
 def delegate(session: Session):
-    if "charge c" not in Path("effects").read_text():
-        session.submit(charge_alone, "c")
+    session.submit(per_customer, session.id)
+
+@durable(idempotent=True)
+def per_customer(session: Session, invoice: str):
+    if f"charge {invoice}" not in Path("effects").read_text():
+        session.submit(charge_alone, invoice)
 
 @durable
 def report():
@@ -145,7 +149,7 @@ SCHEDULES = {
     "report": {"tool": "report", "cron": "0 0 29 2 *"},
 }
 # These jobs wait for days.
-PATIENT = ("render", "auction", "campaign", "follow_up", "launch_billing")
+PATIENT = ("render", "auction", "campaign", "follow_up", "delegate")
 
 
 def use_recipes(client, recipes, number):
@@ -184,8 +188,8 @@ def test_the_runbook_repeats_nothing_that_later_work_has_done(tmp_path, capfd):
         return (tmp_path / "effects").read_text().splitlines()
 
     def wait_for_runs(state):
-        for tool in ("collect_invoices", "charge_alone"):
-            wait_until(lambda tool=tool: list(runs.jobs(tool=tool, state=state)), 60 + WAIT_S)
+        expected = [(runs, "collect_invoices"), (runs, "charge_alone"), (cron, "charge_alone")]
+        wait_until(lambda: all(list(it.jobs(tool=tool, state=state)) for it, tool in expected), 60 + WAIT_S)
 
     code = "\n".join(block.text for block in read("docs/guides/recipes.md"))
     (tmp_path / "recipes.py").write_text(code + PROVIDER)
@@ -194,7 +198,8 @@ def test_the_runbook_repeats_nothing_that_later_work_has_done(tmp_path, capfd):
     (tmp_path / "down").touch()
     with running(1, SimpleNamespace(__name__="recipes"), 3, cwd=str(tmp_path), schedules=SCHEDULES) as nodes:
         client = nodes.client
-        runs = client.session(f"schedules:{POOL}")
+        runs, cron = client.session(f"schedules:{POOL}"), client.create_session("cron")
+        cron.submit("delegate", cron="* * * * *")
         client.call("start_export", client.create_session("export"))
         ledger()
         use_recipes(client, recipes, 1)

@@ -1,6 +1,7 @@
 //! Finds the workflows above a job, to tell whether they still need it. A job's first submit names the attempt that caused it.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use snakepit_machine::stored::JobStarted;
@@ -28,6 +29,8 @@ pub(super) struct ParentCache {
     outlines: Recent<(u64, u64), Arc<Outline>>,
     /// Whether an attempt was a workflow's, by the position of its start.
     is_workflow: Recent<u64, bool>,
+    /// The position up to which nothing has superseded a job, or 0, by the position of its last event.
+    checked: Recent<u64, Arc<AtomicU64>>,
 }
 
 impl std::fmt::Debug for ParentCache {
@@ -65,8 +68,8 @@ struct Submitter {
 }
 
 enum Parent {
-    /// Only a journal tells what a job has done about its children.
-    NoWorkflow,
+    /// Only a journal tells what a job has done about its children. Its row may be gone.
+    NoWorkflow(Option<Arc<JobRow>>),
     MovedOn(&'static str),
     Superseded,
     NeedsChild(Arc<JobRow>),
@@ -95,6 +98,8 @@ impl Jobs {
         context: &RequestContext,
         mut job: Arc<JobRow>,
     ) -> Result<Option<RetryRisk>, Failure> {
+        // Above a job without a journal, nothing tells whether the job is still awaited.
+        let mut reads_journals = true;
         for depth in 0..ANCESTORS_MAX {
             let submitted = job.submitted;
             let read = self
@@ -113,8 +118,13 @@ impl Jobs {
                 submitted: submitter.submitted_child,
                 is_outcome_replaced: has_failed || (depth == 0 && !job.state().is_open()),
             };
+            let child = reads_journals.then_some(child);
             let (kind, how) = match self.check_parent(context, submitter, child).await? {
-                Parent::NoWorkflow => return Ok(None),
+                Parent::NoWorkflow(None) => return Ok(None),
+                Parent::NoWorkflow(Some(parent)) => {
+                    (job, reads_journals) = (parent, false);
+                    continue;
+                }
                 Parent::NeedsChild(parent) => {
                     job = parent;
                     continue;
@@ -130,31 +140,37 @@ impl Jobs {
             return Ok(Some(risk(kind, &id, message)));
         }
         let message = format!("only {ANCESTORS_MAX} of its ancestors were checked");
-        Ok(Some(risk("parent", "", message)))
+        // Plain jobs that submit their successors form long chains.
+        Ok(reads_journals.then(|| risk("parent", "", message)))
     }
 
+    /// Without a `child`, this only checks whether the parent is superseded.
     async fn check_parent(
         &self,
         context: &RequestContext,
         submitter: Submitter,
-        child: Child,
+        child: Option<Child>,
     ) -> Result<Parent, Failure> {
-        let key = self
-            .replica
-            .session_key(context, &submitter.session_id)
-            .await?;
+        let session_id = &submitter.session_id;
+        let key = match child {
+            Some(_) => self.replica.session_key(context, session_id).await?,
+            None => None,
+        };
         let cache = self.parents.clone();
         let read = self.replica.read_view(move |state, rows| {
             let parent = submitter.job(state, rows)?;
-            if submitter.is_superseded(state, rows, parent.as_deref())? {
+            if submitter.is_superseded(state, rows, parent.as_deref(), &cache)? {
                 return Ok(Parent::Superseded);
             }
+            let Some(child) = child else {
+                return Ok(Parent::NoWorkflow(parent));
+            };
             let is_workflow = || submitter.is_workflow(state);
             if !cache
                 .is_workflow
                 .get_or_read(submitter.started, is_workflow)?
             {
-                return Ok(Parent::NoWorkflow);
+                return Ok(Parent::NoWorkflow(parent));
             }
             let Some(parent) = parent else {
                 return Ok(Parent::MovedOn("no longer exists"));
@@ -214,15 +230,25 @@ impl Submitter {
         state: &StateStore,
         rows: &StateView<'_>,
         job: Option<&JobRow>,
+        cache: &ParentCache,
     ) -> Result<bool, Failure> {
-        Ok(match (job, self.start.next_ms) {
-            (None, next_ms) => next_ms > 0,
-            (Some(cron), next_ms @ 1..) => cron.started_ms >= next_ms,
-            (Some(job), 0) => {
-                (job.state() != JobState::Succeeded || is_scheduled(rows, job)?)
-                    && later_job(state, rows, job)?.is_some()
-            }
-        })
+        let job = match (job, self.start.next_ms) {
+            (None, next_ms) => return Ok(next_ms > 0),
+            (Some(cron), next_ms @ 1..) => return Ok(cron.started_ms >= next_ms),
+            (Some(job), 0) => job,
+        };
+        if job.state() == JobState::Succeeded && !is_scheduled(rows, job)? {
+            return Ok(false);
+        }
+        let checked = cache
+            .checked
+            .get_or_read(job.last_event, || Ok(Arc::default()))?;
+        let position = Some(checked.load(Ordering::Relaxed)).filter(|it| *it > 0);
+        let is_superseded = later_job(state, rows, job, position)?.is_some();
+        if !is_superseded {
+            checked.store(rows.chain_head()?.0, Ordering::Relaxed);
+        }
+        Ok(is_superseded)
     }
 
     /// Whether the attempt has recorded an entry. The log knows this even if the job or its journal is gone.

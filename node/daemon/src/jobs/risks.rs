@@ -3,14 +3,13 @@
 //! A retry is risky unless it is known to be safe. A journal doesn't tell a compensation from other work, so every doubt
 //! counts. The in-memory client has the same rules in `python/src/snakepit/_testing/_risks.py`.
 
-use snakepit_machine::{EntryPhase, JobRow, JobRows as _, JobState, Payload};
+use snakepit_machine::{EntryPhase, JobRow, JobRows as _, JobState};
 use snakepit_proto::session::RetryRisk;
 use snakepit_storage::{StateStore, StateView};
 
 use super::entry::{Effect, Entry, Kind, Outcome};
-use super::job_events;
 use super::outline::{Outline, journal_positions};
-use super::superseded::later_job;
+use super::superseded::{last_start, later_job};
 use crate::failure::Failure;
 
 /// Maximum number of risks that a cut reports.
@@ -32,8 +31,8 @@ pub(super) fn of_job(
     outline: &Outline,
 ) -> Result<Vec<RetryRisk>, Failure> {
     let mut risks = Vec::new();
-    if let Some(later) = later_job(state, rows, job)? {
-        let message = format!("the later job {} may have superseded it", later.id());
+    if let Some(later) = later_job(state, rows, job, None)? {
+        let message = format!("the job {} may have superseded it", later.id());
         risks.push(risk("superseded", &later.id(), message));
     }
     if has_run_unrepeatably(state, job)? {
@@ -53,12 +52,8 @@ fn has_run_unrepeatably(state: &StateStore, job: &JobRow) -> Result<bool, Failur
     if job.state().is_open() || !job.cron.is_empty() {
         return Ok(false);
     }
-    for event in job_events(state, job.last_event, job.submitted) {
-        if let Payload::JobStarted(start) = event?.payload {
-            return Ok(!start.rules.is_some_and(|rules| rules.repeatable));
-        }
-    }
-    Ok(false)
+    let start = last_start(state, job)?;
+    Ok(start.is_some_and(|start| !start.rules.is_some_and(|rules| rules.repeatable)))
 }
 
 /// The risks of dropping a job's operations from entry `cut` on.
@@ -68,7 +63,10 @@ pub(super) fn of_cut(
     outline: &Outline,
     cut: u32,
 ) -> Result<Vec<RetryRisk>, Failure> {
-    let (mut risks, mut has_read) = (Vec::new(), false);
+    let mut risks = Vec::new();
+    // Even a read that has failed tells that a variable is missing.
+    let mut operations = outline.operations_from(0);
+    let first_read = operations.find(|it| it.effect == Effect::Read);
     for entry in outline.entries_from(cut) {
         let (name, number) = (&entry.name, entry.first_number());
         if entry.outcome == Outcome::Unstorable {
@@ -79,14 +77,13 @@ pub(super) fn of_cut(
             continue;
         }
         let children = outline.children(entry);
-        // Even a read that has failed tells that a variable is missing.
-        has_read |= entry.effect == Effect::Read;
         let can_repeat = match outline.effect(entry) {
-            Effect::None | Effect::Read => false,
+            // `of_job` names an unknown operation.
+            Effect::None | Effect::Read | Effect::Unknown => false,
             // Its value may build on the one that it replaces, as a balance does.
-            Effect::Overwrite => has_read,
+            Effect::Overwrite => first_read.is_some_and(|read| read.number < number),
             Effect::Submit => children.is_empty() || entry.may_observe_any,
-            Effect::Change | Effect::Unknown => true,
+            Effect::Change => true,
         };
         if can_repeat {
             let message = format!("{name} (entry {number}) has succeeded, and can happen again");
@@ -94,6 +91,10 @@ pub(super) fn of_cut(
         } else if let Some(wait) = restarted_wait(outline, entry) {
             let message = format!("the {wait} (entry {number}) starts again in full");
             risks.push(risk("wait", "", message));
+        } else if entry.kind == Kind::Signal && !risks.is_empty() {
+            // It may have approved what the repeated work now replaces.
+            let message = format!("the earlier signal (entry {number}) is delivered again");
+            risks.push(risk("repeat", "", message));
         }
         for id in children {
             risks.extend(of_dropped_child(state, rows, id)?);

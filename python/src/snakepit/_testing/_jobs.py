@@ -315,6 +315,7 @@ class Jobs:
         again.awaited, again.steps = awaited, job.steps
         again.submitter = job.submitter
         again.parent, again.first_ended = job.parent, job.first_ended
+        again.has_started = job.has_started
         again.journal = Journal(job.journal.entries, job.journal.retries, job.journal.waits, is_retried=True)
         again.retried = (*job.retried, job.shown.position)
         return again
@@ -478,7 +479,7 @@ class Jobs:
                 shown = job.shown
                 shown.state, shown.outcome, shown.reason = "running", "", ""
                 shown.blocked = False
-                job.seen = None
+                job.seen, job.has_started = None, True
                 shown.attempt += 1
                 shown.node, shown.call_id = NODE_ID, f"job:{NODE_ID}:{next(self._numbers)}"
                 self._jobs_by_call[shown.call_id] = job

@@ -1,4 +1,4 @@
-"""The risks of a retry in memory, by the rules of `node/daemon/src/jobs/risks.rs`."""
+"""The risks of a retry by the rules of `node/daemon/src/jobs/risks.rs`, except for schedules."""
 
 from __future__ import annotations
 
@@ -64,54 +64,62 @@ class _Outline:
 
 def find(jobs: Jobs, job: Stored, from_entry: int) -> Iterator[RetryRisk]:
     """The risks of a rerun from this entry, or with 0 of a plain retry."""
-    yield from _of_ancestors(jobs, job, "parent")
+    if (risk := _of_ancestors(jobs, job)) is not None:
+        yield risk
     if (later := _later_job(jobs, job)) is not None:
-        message = f"the later job {later.id} may have superseded it"
+        message = f"the job {later.id} may have superseded it"
         yield RetryRisk(kind="superseded", job=later.id, message=message)
-    if not job.is_open and job.shown.attempt and not job.is_repeatable:
+    if not job.is_open and job.has_started and not job.is_repeatable:
         yield RetryRisk(kind="effect", message="it has started, and isn't declared safe to repeat")
     if from_entry:
         yield from _of_cut(jobs, _Outline(job), from_entry)
 
 
 def _later_job(jobs: Jobs, job: Stored) -> Stored | None:
-    """A serial job that has overtaken it. Schedules don't run in memory."""
+    """A serial job that has overtaken it."""
     if not job.is_serial or not job.first_ended:
         return None
     for other in jobs.values():
         is_in_line = other.is_serial and other.shown.session_id == job.shown.session_id
         has_begun = other.shown.attempt or (other.is_open and other.turn and not job.is_open)
-        if other is not job and is_in_line and has_begun and (other.ended or NEVER) > job.first_ended:
-            has_had_later_turn = job.shown.attempt and (other.first_ended or NEVER) > job.first_ended
-            if other.first_submitted > job.first_submitted or has_had_later_turn:
-                return other
+        is_later = job.has_started or other.first_submitted > job.first_submitted
+        outlasts_end = (other.ended or NEVER) > job.first_ended
+        if other is not job and is_in_line and has_begun and is_later and outlasts_end:
+            return other
     return None
 
 
-def _of_cut(jobs: Jobs, outline: _Outline, cut: int) -> Iterator[RetryRisk]:
+def _of_cut(jobs: Jobs, outline: _Outline, cut: int) -> list[RetryRisk]:
+    risks = []
     has_read = False
     for entry in outline.entries:
+        has_read |= entry.kind == "session" and entry.name in _READS
         if entry.number >= cut and _outcome(entry) == "unstorable":
             message = f"{entry.name} (entry {entry.start}) has run, and runs again"
-            yield RetryRisk(kind="repeat", message=message)
+            risks.append(RetryRisk(kind="repeat", message=message))
         if entry.number < cut or entry.start or not entry.kind:
             continue
         children = sorted(set(outline.children[entry.key]))
         is_submit = entry.kind != "step" and entry.name == "submit" and children
-        has_read |= entry.kind == "session" and entry.name in _READS
         is_overwrite = entry.kind == "session" and entry.name in _OVERWRITES and _outcome(entry) == "ok"
         if (has_read and is_overwrite) or (outline.has_had_effect(entry) and not is_submit):
             message = f"{entry.name} (entry {entry.number}) has succeeded, and can happen again"
-            yield RetryRisk(kind="repeat", message=message)
+            risks.append(RetryRisk(kind="repeat", message=message))
         elif wait := _RESTARTED_WAITS.get((entry.kind, outline.outcomes[entry.key])):
-            yield RetryRisk(kind="wait", message=f"the {wait} (entry {entry.number}) starts again in full")
+            risks.append(
+                RetryRisk(kind="wait", message=f"the {wait} (entry {entry.number}) starts again in full")
+            )
+        elif entry.kind == "signal" and risks:
+            message = f"the earlier signal (entry {entry.number}) is delivered again"
+            risks.append(RetryRisk(kind="repeat", message=message))
         for child_id in children:
             name, _, session_id = child_id.partition("@")
             child = jobs.get((session_id, name))
             if progress := _progress(child):
                 kind = "child" if child is not None and child.is_open else "repeat"
                 message = f"its child {child_id} {progress}, and the rerun can submit another"
-                yield RetryRisk(kind=kind, job=child_id, message=message)
+                risks.append(RetryRisk(kind=kind, job=child_id, message=message))
+    return risks
 
 
 def _progress(child: Stored | None) -> str:
@@ -127,25 +135,23 @@ def _progress(child: Stored | None) -> str:
     return "may have had an effect" if child.shown.state == "failed" else ""
 
 
-def _of_ancestors(jobs: Jobs, job: Stored, relation: str) -> Iterator[RetryRisk]:
-    if job.parent is None:
-        return
-    parent = jobs.get((job.parent.shown.session_id, job.parent.shown.name))
-    if parent is not None and parent.key != job.parent.key:
-        parent = None
-    if parent is not None and parent.shown.state != "succeeded" and _later_job(jobs, parent):
-        message = f"its {relation} {parent.id} may have been superseded by later work"
-        yield RetryRisk(kind="superseded", job=parent.id, message=message)
-        return
-    if not job.parent.journal.entries:
-        return
-    is_outcome_replaced = not job.is_open and (relation == "parent" or job.shown.state != "succeeded")
-    if parent is None:
-        how = "no longer exists"
-    elif not (how := _moved_on(parent, job.id, is_outcome_replaced=is_outcome_replaced)):
-        yield from _of_ancestors(jobs, parent, "ancestor")
-        return
-    yield RetryRisk(kind="parent", job=job.parent.id, message=f"its {relation} {job.parent.id} {how}")
+def _of_ancestors(jobs: Jobs, job: Stored) -> RetryRisk | None:
+    relation, reads_journals = "parent", True
+    while (submitter := job.parent) is not None:
+        parent = jobs.get((submitter.shown.session_id, submitter.shown.name))
+        reads_journals &= bool(submitter.journal.entries)
+        is_replaced = not job.is_open and (relation == "parent" or job.shown.state != "succeeded")
+        subject = f"its {relation} {submitter.id}"
+        if parent is None or parent.key != submitter.key:
+            gone = RetryRisk(kind="parent", job=submitter.id, message=f"{subject} no longer exists")
+            return gone if reads_journals else None
+        if parent.shown.state != "succeeded" and _later_job(jobs, parent):
+            message = f"{subject} may have been superseded by later work"
+            return RetryRisk(kind="superseded", job=parent.id, message=message)
+        if reads_journals and (how := _moved_on(parent, job.id, is_outcome_replaced=is_replaced)):
+            return RetryRisk(kind="parent", job=parent.id, message=f"{subject} {how}")
+        job, relation = parent, "ancestor"
+    return None
 
 
 def _moved_on(parent: Stored, child: str, *, is_outcome_replaced: bool) -> str:

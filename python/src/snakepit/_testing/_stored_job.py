@@ -46,6 +46,8 @@ class Stored:
     ended: int = 0
     # That of the first job that it repeats, or else its own.
     first_ended: int = 0
+    # Whether it or a job that it repeats has had an attempt.
+    has_started: bool = False
     is_serial: bool = False
     is_repeatable: bool = False
     # The positions of the jobs that it repeats.

@@ -30,11 +30,13 @@ _ECHOES: Final = (
     re.compile(r"(\n[ |]*+LINE \d+: ).*+(?=\n[ |]*+\^)"),
     # redis
     re.compile(r"(?s)(Command # \d++ \(\w++ )(?:(?!Command # ).)+?(?=\) of pipeline)"),
-    # subprocess
+)
+# Retry loops quote these in a message of their own, after the `except` block has ended.
+_COMMANDS: Final = (
     re.compile(r"(CalledProcessError\(-?\d++, |TimeoutExpired\()[\[(\"'].*"),
     re.compile(
-        r"(?s)(Command '(?:[\[(][^\s,]{0,300}+, |[\w./-]++ |(?!\[?'?[\w./-]++'[\] ])))(?:(?!Command ').)+?"
-        r"(?=\]?' (?:returned non-zero|timed out|died with))"
+        r"(?s)(Command '(?:[\[(][^\s,]{0,300}+, |[\w./-]++ |(?!(?:\['?)?[\w./-]++'[\] ])))"
+        r"(?:(?!Command ').)+?(?=\]?' (?:returned non-zero|timed out|died with))"
     ),
     # Since Python 3.15, this message has the command's `repr`.
     re.compile(
@@ -65,6 +67,6 @@ def _may_quote_library(error: BaseException | None) -> bool:
 def _scrub(text: str, error: BaseException | None) -> str:
     # A pattern could remove a part of a secret, and leave the rest unrecognisable.
     text = hide(text)
-    for pattern in (URL_PASSWORD, *(_ECHOES if _may_quote_library(error) else ())):
+    for pattern in (URL_PASSWORD, *(_ECHOES if _may_quote_library(error) else ()), *_COMMANDS):
         text = pattern.sub(rf"\1{HIDDEN}", text)
     return redact_message(text)

@@ -175,6 +175,8 @@ def _encode_member(error: BaseException, message: str, name: str, value: Any, de
             encoded = _encode(redact_value(rest), depth)
             if encoded and encoded != _encode(rest, depth):
                 encoded["is_redacted"] = True
+        if encoded and not name and type(value) is str and kept != value and is_own(type(error).__module__):
+            encoded["is_redacted"] = True
         if encoded and (kind := _HEADER_MAPS.get(type(value).__name__)):
             encoded["headers"] = kind
             _decode(encoded)

@@ -84,7 +84,7 @@ def _hide_secrets(part: Any, keys: set[str], *, is_own: bool = False) -> Any:
         # A nested exception reports its own attributes.
         if is_own and "error" not in encoded and (is_changed or "is_redacted" in encoded):
             cleaned.setdefault("redacted", []).append(name)
-    if is_own and cleaned["args"] != part["args"]:
+    if is_own and (cleaned["args"] != part["args"] or any("is_redacted" in it for it in part["args"])):
         cleaned.setdefault("redacted", []).append("args")
     return cleaned
 

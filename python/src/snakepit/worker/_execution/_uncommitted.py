@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import gc
 import re
 import sys
+import threading
 from contextvars import ContextVar
 from typing import Any, Final
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 _WRITE: Final = re.compile(r"(?is)(?:\s|--[^\n]*|/\*.*?\*/)*+(?:insert|update|delete|merge|replace)\b")
 _watcher: Final[ContextVar[Watcher | None]] = ContextVar("snakepit_database_watcher", default=None)
+# The thread on which each session of a step has last taken a connection.
+_owners: Final[WeakKeyDictionary[Any, threading.Thread]] = WeakKeyDictionary()
 
 
 class Watcher:
@@ -40,6 +44,25 @@ class Watcher:
         return self.has_changes
 
 
+def collect_abandoned_sessions() -> None:
+    """Free the connections that `scoped_session` has left on threads that have ended.
+
+    Only the garbage collector can tell those from shared sessions, and it may run too late for the pool.
+    """
+    sessions = filter(None, (reference() for reference in _owners.keyrefs()))
+    if sum(_is_abandoned(session) for session in sessions):
+        gc.collect()
+
+
+def _is_abandoned(session: Any) -> bool:
+    """True at most once for each transaction."""
+    thread = _owners.get(session)
+    if thread is None or thread.is_alive():
+        return False
+    _owners.pop(session, None)
+    return bool(session.in_transaction())
+
+
 @functools.cache
 def _listen() -> None:
     listen, session = sys.modules["sqlalchemy.event"].listen, sys.modules["sqlalchemy.orm"].Session
@@ -54,7 +77,9 @@ def _on_use(session: Any, _: object) -> None:
         watcher.sessions.add(session)
 
 
-def _on_begin(_session: object, _transaction: object, connection: Any) -> None:
+def _on_begin(session: object, _transaction: object, connection: Any) -> None:
+    if _watcher.get() is not None:
+        _owners[session] = threading.current_thread()
     events = sys.modules["sqlalchemy.event"]
     if _watcher.get() is not None and not events.contains(connection, "after_cursor_execute", _on_statement):
         events.listen(connection, "after_cursor_execute", _on_statement)

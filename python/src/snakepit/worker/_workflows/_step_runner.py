@@ -22,6 +22,7 @@ from snakepit._running import workflow_body, workflow_step
 from snakepit._tools import _django
 from snakepit.worker._calls import _failure_log
 from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._execution import _uncommitted
 from snakepit.worker._jobs import _attempts
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._workflows import _outcomes
@@ -177,6 +178,7 @@ class StepRunner:
 
         def run() -> None:
             try:
+                _uncommitted.collect_abandoned_sessions()
                 outcome.set_result(self._run(step, session))
             except BaseException as error:
                 outcome.set_exception(error)

@@ -127,7 +127,7 @@ def backs_off(session: Session) -> object:
 
 @workflow
 def falls_back(session: Session) -> None:
-    card = session.submit("need", job_name="card", name="data")
+    card = session.submit("need", job_name="card", idempotent=True, name="data")
     session.wait_for("packed", timeout_s=3600)
     with contextlib.suppress(snakepit.errors.ToolError):
         card.result()

@@ -86,6 +86,10 @@ def user(tmp_path: Path, downloads: Path) -> Iterator[User]:
     variables |= {"HOME": str(tmp_path), "PIP_DISABLE_PIP_VERSION_CHECK": "1"}
     variables |= {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(downloads)}
     variables.pop("XDG_STATE_HOME", None)
+    # The downloads fit only this version of Python.
+    (tmp_path / ".python").mkdir()
+    (tmp_path / ".python/python3").symlink_to(Path(sys.executable).resolve())
+    variables["PATH"] = f"{tmp_path}/.python{os.pathsep}{variables['PATH']}"
     with own_loopback() as enter:
         user = User(tmp_path, variables, enter)
         yield user

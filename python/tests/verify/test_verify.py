@@ -437,6 +437,8 @@ def test_without_cryptography_signatures_are_not_checked(
     assert _arguments.main([path]) == 0
 
 
+# Other tests leave threads in this process.
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_several_processes_give_the_same_result() -> None:
     exported = export(SAMPLES * 10)
     line = json.loads(exported.lines[600])

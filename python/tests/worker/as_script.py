@@ -191,7 +191,8 @@ class Tools:
     @tool
     def forked(self, how: str) -> int:
         """The exit code of a forked child that returns, calls `sys.exit` or raises an exception."""
-        child = os.fork()
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            child = os.fork()
         if child == 0:
             # A child that does not end must not block the tests.
             signal.alarm(5)

@@ -141,8 +141,11 @@ def test_logging_is_like_in_a_script(tools: Link) -> None:
     assert tools.result(tools.call("logs")).stderr == "a warning\nINFO! shown\n"
 
 
-def test_each_call_finds_an_event_loop(tools: Link) -> None:
-    assert [tools.ask("closes_its_loop") for _ in range(3)] == [42] * 3
+# Since then, a script has no such loop either.
+if sys.version_info < (3, 14):
+
+    def test_each_call_finds_an_event_loop(tools: Link) -> None:
+        assert [tools.ask("closes_its_loop") for _ in range(3)] == [42] * 3
 
 
 def test_atexit_functions_are_called(node: FakeNode, tmp_path: Path) -> None:

@@ -222,6 +222,9 @@ class CallStream(io.TextIOBase):
         """Flush the original stream."""
         self._target.flush()
 
+    def __del__(self) -> None:
+        """Don't flush the original stream, which its owner may have closed by now."""
+
     def fileno(self) -> int:
         """The descriptor of the original stream. Data that is written to it is not captured."""
         return self._target.fileno()

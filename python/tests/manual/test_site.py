@@ -89,8 +89,8 @@ def test_the_search_finds_an_option_as_it_is_typed(address, browser):  # noqa: F
     page = browser.new_page()
     page.set_default_timeout(120_000)
     page.goto(f"{address}index.html")
-    page.get_by_placeholder("Search").press_sequentially("--keep-last")
-    page.locator('.md-search-result a[href*="cli.html"][href*="var-append"]').wait_for(state="attached")
+    page.get_by_placeholder("Search").press_sequentially("--detach")
+    page.locator('.md-search-result a[href*="cli.html"][href*="cluster-up"]').wait_for(state="attached")
 
 
 def test_all_diagrams_render_without_other_hosts(site, address, browser):  # noqa: F811

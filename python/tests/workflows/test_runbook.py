@@ -199,7 +199,7 @@ def test_the_runbook_repeats_nothing_that_later_work_has_done(tmp_path, capfd):
     with running(1, SimpleNamespace(__name__="recipes"), 3, cwd=str(tmp_path), schedules=SCHEDULES) as nodes:
         client = nodes.client
         runs, cron = client.session(f"schedules:{POOL}"), client.create_session("cron")
-        cron.submit("delegate", cron="* * * * *")
+        cron.submit("delegate", job_name="delegate", cron="* * * * *")
         client.call("start_export", client.create_session("export"))
         ledger()
         use_recipes(client, recipes, 1)

@@ -34,6 +34,8 @@ def downloading() -> dict[str, str]:
 @needs_nodes
 @examples_of(MODELS, language="toml")
 def test_serve_a_model(tmp_path: Path, examples: list[Block]) -> None:
+    if sys.version_info >= (3, 15):
+        pytest.skip("onnxruntime has no wheels for this Python")
     [manifest] = examples
     project, own = tmp_path / "project", tmp_path / "venv"
     project.mkdir()

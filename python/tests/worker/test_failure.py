@@ -91,7 +91,11 @@ def test_worker_without_its_model_says_so(node: FakeNode, tmp_path: Path, method
     assert not any("snakepit/worker" in line for line in lines)
 
 
-@pytest.mark.parametrize("name", ["enum", "queue", "json", "traceback", "grpc"])
+# On Python 3.15, a file named email.py doesn't break the worker's start.
+HIDDEN_EARLY = ["email"] if sys.version_info < (3, 15) else []
+
+
+@pytest.mark.parametrize("name", [*HIDDEN_EARLY, "enum", "queue", "json", "traceback", "grpc"])
 def test_file_that_hides_a_module_is_named(node: FakeNode, tmp_path: Path, name: str) -> None:
     (tmp_path / f"{name}.py").write_text("x = 1\n")
     worker = node.spawn("broken", PYTHONPATH=os.pathsep.join((str(tmp_path), *sys.path)))

@@ -10,8 +10,9 @@ from typing import Any, Final
 
 from snakepit._running import workflow_step
 from snakepit._tools import _django, _scopes
-from snakepit.worker._execution import _children, _sqlalchemy, _uncommitted
+from snakepit.worker._execution import _children, _sqlalchemy
 from snakepit.worker._runtime._main_thread import is_main_thread
+from snakepit.worker._workflows import _uncommitted
 
 _NO_SCOPE: Final = contextlib.nullcontext()
 

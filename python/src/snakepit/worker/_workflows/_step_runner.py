@@ -22,10 +22,9 @@ from snakepit._running import workflow_body, workflow_step
 from snakepit._tools import _django
 from snakepit.worker._calls import _failure_log
 from snakepit.worker._calls._invocation import Invocation
-from snakepit.worker._execution import _uncommitted
 from snakepit.worker._jobs import _attempts
 from snakepit.worker._runtime._tool_loop import ToolLoop
-from snakepit.worker._workflows import _outcomes
+from snakepit.worker._workflows import _outcomes, _uncommitted
 from snakepit.worker._workflows._journal import ClusterJournal, outside_body
 from snakepit.worker._workflows._model import (
     CANCELLED,

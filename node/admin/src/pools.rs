@@ -147,6 +147,22 @@ impl PoolStatus {
         self.nodes.iter().map(|pool| u64::from(number(pool))).sum()
     }
 
+    /// The number of ready workers, each counted once.
+    pub fn ready(&self) -> u64 {
+        self.sum(|pool| pool.ready - pool.secondary)
+    }
+
+    /// The user whose containers are its workers, if it is a fleet.
+    pub fn served_by(&self) -> Option<&str> {
+        let user = self.definition.get("served_by")?.as_str();
+        user.filter(|user| !user.is_empty())
+    }
+
+    /// Whether the nodes don't start its workers, and so want no particular number.
+    pub fn is_external(&self) -> bool {
+        self.origin == "offer" || self.served_by().is_some()
+    }
+
     /// The different code identities of its ready workers.
     pub fn code(&self) -> BTreeSet<&str> {
         let all = self.nodes.iter().flat_map(|pool| &pool.code);

@@ -79,7 +79,7 @@ pub use tool::{CallAnswer, CallRequest, StreamPosition};
 pub use variable::{Assigned, Assignment, Registration, SetMany, Variable};
 pub use versions::{HistoryEntry, HistoryPage, Rollback};
 pub use watch::{Update, UpdateStream, WatchQuery};
-pub use workers::WorkerAction;
+pub use workers::{WorkerAction, merge_streams};
 
 // These need no conversion, so callers use them as they are.
 pub use snakepit_machine::types::ANY;

@@ -22,6 +22,28 @@ snakepit_machine::text_enum! {
     }
 }
 
+/// Merges the streams of each external worker that connects to several nodes into the one on which it takes jobs.
+pub fn merge_streams(workers: impl IntoIterator<Item = Worker>) -> Vec<Worker> {
+    let (mut merged, secondary): (Vec<_>, Vec<_>) = workers
+        .into_iter()
+        .partition(|it| it.secondary_of.is_empty());
+    for stream in secondary {
+        let is_same =
+            |it: &&mut Worker| it.pool == stream.pool && it.id.starts_with(&stream.secondary_of);
+        match merged.iter_mut().find(is_same) {
+            Some(worker) => {
+                worker.calls += stream.calls;
+                worker.running += stream.running;
+                worker.failing_tools.extend(stream.failing_tools);
+                worker.failing_tools.sort_unstable();
+                worker.failing_tools.dedup();
+            }
+            None => merged.push(stream),
+        }
+    }
+    merged
+}
+
 impl Client {
     /// List the workers of the current node.
     pub async fn list_workers(&self) -> Result<Indexed<Vec<Worker>>> {

@@ -5,6 +5,31 @@ use snakepit_pool::PoolSettings;
 
 use crate::paths::expand_home_in_pool;
 
+/// The settings of workers that a node starts. A fleet's containers decide these themselves.
+const NOT_FOR_FLEETS: [&str; 17] = [
+    "adapter",
+    "command",
+    "concurrency",
+    "credits_per_slot",
+    "cwd",
+    "env",
+    "env_file",
+    "env_file_expand",
+    "instance",
+    "placement",
+    "preload",
+    "python",
+    "size",
+    "slots",
+    "start",
+    "typed_results",
+    "venv",
+];
+
+/// A fleet runs a project, and so has its defaults.
+const FLEET_DEFAULTS: [(&str, u64); 2] =
+    [("cancel_grace_ms", 30_000), ("drain_timeout_ms", 300_000)];
+
 /// Parses and validates a pool's definition.
 pub fn parse_pool(name: &str, definition: &str) -> Result<PoolSettings, String> {
     let value = json::read(definition).map_err(|error| {
@@ -19,6 +44,20 @@ pub fn parse_pool(name: &str, definition: &str) -> Result<PoolSettings, String> 
         return Err(format!(
             "the definition names pool {given_name}, not {name}; hint: omit the name"
         ));
+    }
+    if fields.get("served_by").is_some_and(|user| user != "") {
+        let mut unused = NOT_FOR_FLEETS.to_vec();
+        unused.retain(|name| fields.contains_key(*name));
+        if !unused.is_empty() {
+            return Err(format!(
+                "with served_by, nodes start no workers, so the pool can't set {}; hint: its containers take such settings \
+                 from their pyproject.toml, which must not have served_by; see docs/guides/capacity.md",
+                unused.join(", ")
+            ));
+        }
+        for (name, value) in FLEET_DEFAULTS {
+            fields.entry(name).or_insert(value.into());
+        }
     }
     let has_concurrency = fields.contains_key("concurrency");
     let mut pool: PoolSettings =

@@ -29,6 +29,9 @@ settings_struct! {
         /// Client addresses of existing nodes. An empty node joins their cluster automatically. Range: addresses, separated
         /// by commas.
         join: String = String::new();
+        /// Whether a node that joins through `node.join` becomes a voter. Set it to false for nodes that an autoscaler may stop,
+        /// because the cluster can't write without a majority of its voters.
+        vote: bool = true;
         /// Cluster name; must be the same on all nodes. The node rejects data directories and peers of other clusters.
         /// Default: required. Range: 1 to 128 bytes.
         cluster_id: String = String::new();

@@ -88,6 +88,13 @@ impl Settings {
                     .into(),
             );
         }
+        if !self.node.vote && self.node.join.trim().is_empty() {
+            problems.push(
+                "node.vote is false, but it applies only with node.join; hint: set node.join, or remove node.vote and \
+                 use `snakepit cluster add --no-vote`"
+                    .into(),
+            );
+        }
         if let Err(error) = self.node.join_endpoints() {
             problems.push(format!(
                 "node.join is {:?}, it must be a comma-separated list of addresses: {}",
@@ -269,6 +276,12 @@ impl Settings {
                 problems.push(format!(
                     "pool[{index}].schedules is set, but schedules belong to the whole cluster; hint: deploy the pool as \
                      a project, or add it with `snakepit pool add`"
+                ));
+            }
+            if pool.is_fleet() {
+                problems.push(format!(
+                    "pool[{index}].served_by is set, but a fleet belongs to the whole cluster; hint: add it with \
+                     `snakepit pool add`"
                 ));
             }
             let with_index = |problem| format!("pool[{index}].{problem}");

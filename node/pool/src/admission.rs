@@ -3,15 +3,23 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::oneshot;
+
 use crate::call::ToolCall;
 use crate::error::CallError;
 use crate::events;
+use crate::kind::PoolKind;
 use crate::pool::{Admitted, Pool};
 use crate::state::{CallKey, CancelResult, ResultSender, Ticket, Timer};
 
 impl Pool {
     /// Admit a call. The pool answers it exactly once through `reply`.
-    pub(crate) fn admit(&self, call: ToolCall, reply: ResultSender) -> Result<Admitted, CallError> {
+    pub(crate) fn admit(
+        &self,
+        call: ToolCall,
+        reply: ResultSender,
+        on_assigned: Option<oneshot::Sender<()>>,
+    ) -> Result<Admitted, CallError> {
         let (now, settings) = (Instant::now(), self.settings());
         if call.deadline.is_some_and(|deadline| deadline <= now) {
             return Err(CallError::DeadlineExceeded { maybe: false });
@@ -22,7 +30,8 @@ impl Pool {
             false => Default::default(),
         };
         let reserved = call.job.as_ref().map(|job| job.key);
-        let ticket = Ticket::new(call, reply, &settings, now);
+        let mut ticket = Ticket::new(call, reply, &settings, now);
+        ticket.on_assigned = on_assigned;
         let limit = settings.call_bytes_max();
         if ticket.bytes > limit {
             let (pool, bytes) = (self.name.clone(), ticket.bytes);
@@ -107,9 +116,9 @@ impl Pool {
         if result != CancelResult::Ended {
             self.meters.taken_back.increment();
         }
-        // The node does not end processes that it did not start.
+        // Nobody would restart the process of an offer.
         if result == CancelResult::Running
-            && !self.offer
+            && self.kind != PoolKind::Offer
             // Without a runtime the process is exiting, and its workers end with it.
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {

@@ -12,6 +12,7 @@ use snakepit_proto::worker;
 use snakepit_proto::worker::Calls;
 
 use crate::job::JobAttempt;
+use crate::kind::PoolKind;
 use crate::reads::Reads;
 
 /// A tool call, from the node that accepts it to the pool that runs it.
@@ -41,7 +42,7 @@ pub struct ToolCall {
     pub worker: String,
     /// Refuse the call if it would wait, because another node seems to have a free worker.
     pub refuse_if_busy: bool,
-    /// Whether the call may move to another node while it waits. Streams never move.
+    /// Whether the call may move to another node while it waits. Only a fleet's streams can.
     pub may_move: bool,
     /// A repeated call with this key gets the recorded result. Empty: no key.
     pub idempotency_key: String,
@@ -181,6 +182,8 @@ pub struct CallContext {
     pub principal: Principal,
     /// Records the variables that the call reads, if the journal needs them.
     pub reads: Option<Arc<Reads>>,
+    /// The user whose fleet runs the call; empty in other pools.
+    pub served_by: String,
 }
 
 impl CallContext {
@@ -213,8 +216,10 @@ pub struct Load {
     pub node: u64,
     /// The pool's name.
     pub pool: String,
-    /// Whether its workers are external processes.
-    pub offer: bool,
+    /// Who runs its workers.
+    pub kind: PoolKind,
+    /// Whether all its workers take their jobs from other nodes.
+    pub only_calls: bool,
     /// Whether the pool offers this tool by name, not as [`ANY_TOOL`].
     pub exact: bool,
     /// Number of calls that the pool can run at once.

@@ -9,6 +9,7 @@ use snakepit_proto::peer::PoolCapacity;
 use snakepit_proto::tools::ANY_TOOL;
 use tokio::sync::watch;
 
+use crate::kind::PoolKind;
 use crate::pool::Pool;
 use crate::pools::Pools;
 use crate::settings::{Journal, PoolSettings};
@@ -19,16 +20,16 @@ use crate::state::State;
 pub struct Provider<'a> {
     /// The pool's description of the tool. None if its adapter only accepts any name.
     pub spec: Option<&'a ToolSpec>,
-    /// Whether its workers are external processes.
-    pub offer: bool,
+    /// Who runs its workers.
+    pub kind: PoolKind,
     /// What the log records about its calls.
     pub journal: Journal,
 }
 
 impl Provider<'_> {
     /// Only the pools with the highest priority get the calls of a tool.
-    pub fn priority(&self) -> (bool, bool) {
-        (self.spec.is_some(), !self.offer)
+    pub fn priority(&self) -> (bool, PoolKind) {
+        (self.spec.is_some(), self.kind)
     }
 
     /// The rules for the jobs of the tool, if it is durable.
@@ -49,8 +50,8 @@ pub struct KnownTool<'a> {
     pub node: u64,
     /// The pool's description of the tool.
     pub spec: &'a ToolSpec,
-    /// Whether the pool's workers are external processes.
-    pub offer: bool,
+    /// Who runs the pool's workers.
+    pub kind: PoolKind,
     /// Whether the pool has a worker now.
     pub is_served: bool,
 }
@@ -87,7 +88,7 @@ impl Pools {
             let state = candidate.state();
             let provider = Provider {
                 spec: state.spec(tool),
-                offer: candidate.offer,
+                kind: candidate.kind,
                 journal: state.settings.journal,
             };
             (provider.spec.is_some() || state.offers(ANY_TOOL)).then(|| read(provider))
@@ -104,7 +105,7 @@ impl Pools {
                 read(KnownTool {
                     node: pool.shared.node_id,
                     spec,
-                    offer: pool.offer,
+                    kind: pool.kind,
                     is_served,
                 });
             }
@@ -127,7 +128,7 @@ impl Pools {
         };
         self.all()
             .iter()
-            .filter(|pool| !pool.offer)
+            .filter(|pool| !pool.kind.is_external())
             .map(names)
             .collect()
     }
@@ -162,7 +163,8 @@ impl State {
 
     /// The known tools, unless the pool is meant to have no workers.
     fn listed_specs(&self) -> impl Iterator<Item = &ToolSpec> {
-        let is_used = self.settings.size > 0 || !self.workers.is_empty();
+        let is_used =
+            self.settings.size > 0 || self.settings.is_fleet() || !self.workers.is_empty();
         self.specs().filter(move |_| is_used)
     }
 
@@ -173,9 +175,13 @@ impl State {
     /// then.
     pub(crate) fn report_tools(&self, report: &mut PoolCapacity) {
         report.tools = self.listed_specs().cloned().collect();
+        report.versions = self.code_versions(&report.tools);
+        report.tools_ms = self.tools_ms;
         report.starting = self.is_starting();
         if self.workers.is_empty() {
             report.tools.retain(|spec| spec.name != ANY_TOOL);
+        }
+        if self.workers.is_empty() || self.has_lost_external_workers() {
             report.circuits_open = report.tools.iter().map(|spec| spec.name.clone()).collect();
         }
     }

@@ -59,6 +59,8 @@ pub struct JobAttempt {
     pub(crate) key: u64,
     pub(crate) description: worker::JobAttempt,
     pub(crate) terms: JobTerms,
+    /// Only workers with one of these code identities may run it. Empty: all.
+    pub(crate) codes: Vec<String>,
     deadline: Mutex<Option<Instant>>,
     is_loss_excused: AtomicBool,
     progress: Mutex<Option<Box<worker::Progress>>>,
@@ -77,6 +79,7 @@ impl JobAttempt {
             key,
             description,
             terms,
+            codes: Vec::new(),
             deadline: Mutex::default(),
             is_loss_excused: AtomicBool::new(false),
             progress: Mutex::default(),

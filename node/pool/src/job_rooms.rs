@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::call::ToolCall;
 use crate::job::{Demand, JobAttempt, JobTerms};
+use crate::kind::PoolKind;
 use crate::pool::Pool;
 use crate::pools::Pools;
 use crate::settings::Affinity;
@@ -71,7 +72,9 @@ impl Reservation {
 
     /// An attempt that runs in this reservation when it is passed to [`Pools::call`]. Its tool gets `description`.
     pub fn attempt(&self, description: worker::JobAttempt) -> Arc<JobAttempt> {
-        Arc::new(JobAttempt::new(self.key, description, self.job.terms))
+        let mut attempt = JobAttempt::new(self.key, description, self.job.terms);
+        attempt.codes.clone_from(&self.job.codes);
+        Arc::new(attempt)
     }
 }
 
@@ -89,8 +92,8 @@ pub struct JobRoom {
     pub pool: String,
     /// Number of slots that jobs may use, including those that they use now. Those that long calls hold do not count.
     pub slots: usize,
-    /// Whether its workers are external processes.
-    pub offer: bool,
+    /// Who runs its workers.
+    pub kind: PoolKind,
     /// The tools whose jobs could start soon, sorted, each with its `running_max`.
     pub tools: Vec<(String, u32)>,
 }
@@ -105,7 +108,7 @@ impl Pools {
             (slots > 0 && state.settings.affinity == Affinity::Hint).then(|| JobRoom {
                 pool: pool.name.clone(),
                 slots,
-                offer: pool.offer,
+                kind: pool.kind,
                 tools: state.job_tools(now),
             })
         };
@@ -132,13 +135,15 @@ impl Pools {
             .is_some_and(|pool| pool.state().has_free_job_slot(Instant::now()))
     }
 
-    /// Reserve capacity for the job with this id. None if the pool does not exist.
+    /// Reserve capacity for the job with this id, in a worker with one of these `codes` if there are any. None if the pool does
+    /// not exist.
     pub fn reserve_for_job(
         &self,
         pool: &str,
         tool: &str,
         id: String,
         terms: JobTerms,
+        codes: Vec<String>,
     ) -> Option<Reservation> {
         let pool = self.find(pool)?;
         let key = pool.state().key_for_job(self.inner.shared.new_key());
@@ -146,7 +151,9 @@ impl Pools {
             id,
             ..Default::default()
         };
-        let job = Arc::new(JobAttempt::new(key, description, terms));
+        let mut job = JobAttempt::new(key, description, terms);
+        job.codes = codes;
+        let job = Arc::new(job);
         let mut call = ToolCall {
             job: Some(job.clone()),
             ..ToolCall::default()

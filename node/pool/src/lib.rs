@@ -12,7 +12,8 @@
 //! | `pool::standby`, `staging` | workers that start before their settings take effect |
 //! | `check_worker` | the one-shot worker that checks open jobs |
 //! | `process` | worker processes: start, output, end and cleanup |
-//! | `stream`, `connection`, `offer` | connections of workers, and of external processes that offer tools |
+//! | `stream`, `connection` | connections of workers |
+//! | `external`, `kind`, `offer`, `fleet` | workers that the node does not start, and their two kinds of pools |
 //! | `events`, `metrics` | telemetry |
 //! | `labels` | labels of nodes, which decide where a pool runs |
 //!
@@ -35,8 +36,11 @@ mod chunks;
 mod connection;
 mod error;
 pub mod events;
+mod external;
+mod fleet;
 mod job;
 mod job_rooms;
+mod kind;
 pub mod labels;
 mod metrics;
 mod offer;
@@ -65,15 +69,17 @@ pub use catalog::{KnownTool, Provider, StartingPool};
 pub use check_worker::CheckWorker;
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};
+pub use external::Applicant;
 pub use job::{Demand, ItemSink, JobAttempt, JobTerms};
 pub use job_rooms::{JobRoom, Reservation};
-pub use offer::OfferEndpoint;
+pub use kind::PoolKind;
 pub use pool::standby::{Standby, StartFailure, Supply};
 pub use pools::Pools;
 pub use reads::Reads;
 pub use selection::WaitPermit;
 pub use settings::{Affinity, Concurrency, Journal, PoolSettings, STOP_GRACE_DEFAULT, Start};
 pub use settings_struct::out_of_range;
+pub use state::issuer_of_token;
 #[cfg(feature = "model")]
 pub use state::model::node as model;
 pub use status::{Busy, Control};

@@ -1,5 +1,6 @@
 //! The public handle of all pools of a node.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
@@ -7,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt as _;
 use parking_lot::{Mutex, RwLock};
 use snakepit_proto::cluster::{ReadWorkerLogsResponse, WorkerLogCursor};
 use snakepit_proto::worker::worker_service_server::WorkerServiceServer;
@@ -17,6 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::call::{CallContext, CallOutcome, ToolCall};
 use crate::chunks::CallStream;
 use crate::error::CallError;
+use crate::kind::PoolKind;
 use crate::pool::shared::Shared;
 use crate::pool::standby::Supply;
 use crate::pool::{Pool, STOP_MARGIN};
@@ -40,11 +43,11 @@ pub struct Pools {
 
 pub(crate) struct Inner {
     pub(crate) shared: Arc<Shared>,
-    /// The node's own pools, then pools of external processes, each sorted by name.
+    /// The node's own pools, then fleets, then offers, each sorted by name.
     pools: RwLock<Arc<[Arc<Pool>]>>,
     /// Names of all pools of the cluster.
     pub(crate) reserved: Mutex<BTreeSet<String>>,
-    /// Held while a process is admitted to an offer, so that two cannot pass a limit together.
+    /// Held while an external worker is admitted, so that two cannot pass a limit together.
     pub(crate) offer_admission: Mutex<()>,
     /// Limits calls that wait for a tool that no pool offers yet.
     pub(crate) early_calls: Semaphore,
@@ -109,8 +112,8 @@ impl Pools {
         *self.inner.shared.spawner.client_address.lock() = Some(address);
     }
 
-    /// Start new pools, update the settings of existing ones, and drain and remove all others, except pools of
-    /// external processes. The settings must be valid and their names unique.
+    /// Start new pools, update the settings of existing ones, and drain and remove all others, except offers.
+    /// The settings must be valid and their names unique.
     pub fn apply(&self, wanted: Vec<PoolSettings>) {
         self.apply_with(wanted, BTreeMap::new());
     }
@@ -120,14 +123,20 @@ impl Pools {
         if self.inner.shared.stop.is_cancelled() {
             return;
         }
-        let by_name = |settings: PoolSettings| (settings.name.clone(), settings);
+        let by_name = |settings: PoolSettings| match settings.is_fleet() {
+            true => (settings.name.clone(), settings.for_external_workers()),
+            false => (settings.name.clone(), settings),
+        };
         let mut wanted: BTreeMap<_, _> = wanted.into_iter().map(by_name).collect();
         self.update(|pools| {
             pools.retain(|pool| {
-                if pool.offer {
+                if pool.kind == PoolKind::Offer {
                     return true;
                 }
-                let Some(settings) = wanted.remove(&pool.name) else {
+                // With another owner, it is another pool, and the old workers must leave.
+                let has_same_owner = |it: &PoolSettings| it.served_by == pool.settings().served_by;
+                let is_kept = wanted.get(&pool.name).is_some_and(has_same_owner);
+                let Some(settings) = is_kept.then(|| wanted.remove(&pool.name)).flatten() else {
                     self.remove(pool.clone());
                     return false;
                 };
@@ -136,7 +145,11 @@ impl Pools {
             });
             for settings in wanted.into_values() {
                 tracing::info!(pool = settings.name, size = settings.size, "pool started");
-                let pool = Pool::new(settings.clone(), self.inner.shared.clone(), false);
+                let kind = match settings.is_fleet() {
+                    true => PoolKind::Fleet,
+                    false => PoolKind::Managed,
+                };
+                let pool = Pool::new(settings.clone(), self.inner.shared.clone(), kind);
                 pool.set_settings(settings, supplies.remove(&pool.name));
                 pools.push(pool);
             }
@@ -147,7 +160,7 @@ impl Pools {
     pub fn reserve(&self, names: BTreeSet<String>) {
         self.update(|pools| {
             pools.retain(|pool| {
-                let is_kept = !pool.offer || !names.contains(&pool.name);
+                let is_kept = pool.kind != PoolKind::Offer || !names.contains(&pool.name);
                 if !is_kept {
                     pool.drain_workers();
                     self.remove(pool.clone());
@@ -163,7 +176,7 @@ impl Pools {
         let mut current = self.inner.pools.write();
         let mut pools = current.to_vec();
         let result = change(&mut pools);
-        pools.sort_by_cached_key(|pool| (pool.offer, pool.name.clone()));
+        pools.sort_by_cached_key(|pool| (Reverse(pool.kind), pool.name.clone()));
         *current = pools.into();
         drop(current);
         self.inner.shared.changed.send_replace(());
@@ -202,7 +215,7 @@ impl Pools {
     pub async fn call(&self, call: ToolCall) -> Result<CallOutcome, CallError> {
         let pool = &self.pool_for(&call).await?;
         let (reply, mut answer) = oneshot::channel();
-        let admitted = pool.admit(call, ResultSender::Once(reply))?;
+        let admitted = pool.admit(call, ResultSender::Once(reply), None)?;
         let mut cancel_on_drop = CancelOnDrop {
             pool,
             key: admitted.key,
@@ -218,14 +231,26 @@ impl Pools {
         result.unwrap_or(Err(CallError::Draining))
     }
 
-    /// Run a streaming tool. An error after admission, such as a queue timeout, is the last item.
+    /// Run a streaming tool. An error after admission, such as a queue timeout, is the last item. In a fleet, this
+    /// returns only once the stream has a worker.
     pub async fn stream(&self, call: ToolCall) -> Result<CallStream, CallError> {
         let pool = self.pool_for(&call).await?;
         // The worker's credits limit the number of chunks. One slot more is for an error or the return value.
         let (reply, chunks) = mpsc::channel(CREDITS_MAX as usize + 1);
         let call_id = call.call_id.clone();
-        let admitted = pool.admit(call, ResultSender::Stream(reply))?;
-        Ok(CallStream::new(pool, admitted, call_id, chunks))
+        // A fleet's workers move between nodes, so a queued stream must be able to follow them.
+        let (on_assigned, assigned) = (pool.kind == PoolKind::Fleet)
+            .then(oneshot::channel)
+            .unzip();
+        let admitted = pool.admit(call, ResultSender::Stream(reply), on_assigned)?;
+        let mut stream = CallStream::new(pool, admitted, call_id, chunks);
+        if let Some(assigned) = assigned
+            && assigned.await.is_err()
+        {
+            let error = stream.next().await.and_then(Result::err);
+            return Err(error.unwrap_or(CallError::Draining));
+        }
+        Ok(stream)
     }
 
     /// How long a new call of a quick tool would wait in a pool. None if the tool is not quick, or the wait is unknown.

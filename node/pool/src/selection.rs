@@ -61,7 +61,7 @@ impl Pools {
 
     fn find_pool(&self, call: &ToolCall) -> Option<Arc<Pool>> {
         let pools = self.offering(call.tool(), &call.pool).into_iter();
-        pools.max_by_key(|pool| (!pool.offer, pool.room()))
+        pools.max_by_key(|pool| (pool.kind, pool.room()))
     }
 
     /// A pool whose tools are unknown because it is still starting: the one that the call names if it exists, else any.

@@ -241,6 +241,9 @@ pool_settings! {
     node {
         /// Number of workers per node. Default: the number of cores.
         size: usize = std::thread::available_parallelism().map_or(1, NonZeroUsize::get), 0..=1_024;
+        /// The user whose containers serve this pool, which makes it a fleet: nodes start no workers for it. Not allowed in a
+        /// node's settings file. See docs/guides/capacity.md. Range: a user name.
+        served_by: String = String::new();
         /// Pool labels, for information only. Range: 64 strings.
         labels: BTreeMap<String, String> = BTreeMap::new();
         /// Labels that a node must have to run this pool. Each is an exact value, `*` for any value, or `>=N`. Range: 64
@@ -284,7 +287,8 @@ pool_settings! {
         /// Replace a worker when its resident memory (RSS) reaches this size; 0 disables this.
         recycle_rss_bytes: u64 = 0, 0..=1 << 50;
         /// Number of slots per node reserved for direct calls, so that jobs cannot starve them. Jobs can always use at least
-        /// one slot. Setting it turns off the limits on backlogs. See docs/operations/pools.md#backlogs.
+        /// one slot. Setting it turns off the limits on backlogs. In a fleet, the default is 0. See
+        /// docs/operations/pools.md#backlogs.
         slots_for_calls: Defaulted<1> = Defaulted::default(), 0..=1_000_000;
         /// Maximum number of queued calls.
         queue_max: usize = 1_000, 0..=1_000_000;
@@ -336,7 +340,7 @@ impl PoolSettings {
                 self.name
             ));
         }
-        if self.adapter.split('.').any(str::is_empty) {
+        if !self.is_fleet() && self.adapter.split('.').any(str::is_empty) {
             problems.push(format!(
                 "adapter: {:?} is not a dotted path; use `pkg.mod` or `pkg.mod.Class`",
                 self.adapter
@@ -405,6 +409,31 @@ impl PoolSettings {
             }
         }
         problems
+    }
+
+    /// Whether the containers of the user `served_by` are its workers.
+    pub fn is_fleet(&self) -> bool {
+        !self.served_by.is_empty()
+    }
+
+    /// How many slots on each node jobs leave to direct calls. A fleet's workers are spread over the nodes, so a default
+    /// reserve would idle a large part of a small fleet.
+    pub fn reserved_slots(&self) -> u64 {
+        match self.is_fleet() {
+            true => self.slots_for_calls.0.unwrap_or(0),
+            false => self.slots_for_calls.into(),
+        }
+    }
+
+    /// The settings of a pool whose workers are external, and so decide their own slots.
+    pub(crate) fn for_external_workers(self) -> Self {
+        Self {
+            size: 0,
+            slots: SLOTS_MAX,
+            concurrency: Concurrency::Thread,
+            credits_per_slot: 2,
+            ..self
+        }
     }
 
     /// Use threads if there are several slots. Call this if the user has not set `concurrency`.

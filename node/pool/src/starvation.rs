@@ -20,8 +20,8 @@ impl Pools {
     /// `running_max`, and says whether more of its jobs could start.
     pub fn sample_starvation(&self, jobs_wait: impl Fn(&str, u32) -> bool) -> Duration {
         let mut interval = QUIET_INTERVAL;
-        // The processes of offers may be on other machines.
-        for pool in self.all().iter().filter(|pool| !pool.offer) {
+        // External workers may be on other machines.
+        for pool in self.all().iter().filter(|pool| !pool.kind.is_external()) {
             let is_idle = pool.is_idle_beside_work(&jobs_wait);
             let mut state = pool.state();
             let is_due = state.starvation.record(is_idle, Instant::now());

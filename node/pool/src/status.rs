@@ -11,6 +11,7 @@ use snakepit_proto::{cluster, peer};
 use crate::call::{Elsewhere, Load, PoolReadiness};
 use crate::child::{Child, IdleState};
 use crate::error::CallError;
+use crate::kind::PoolKind;
 use crate::pool::Pool;
 use crate::pools::Pools;
 use crate::reasons::KillReason;
@@ -33,6 +34,11 @@ impl Pools {
     /// The settings of the pool that offers a tool: the one called `name`; empty: any.
     pub fn settings_for(&self, tool: &str, name: &str) -> Option<Arc<PoolSettings>> {
         Some(self.offering(tool, name).first()?.settings())
+    }
+
+    /// Who runs a pool's workers. None if the pool does not run here.
+    pub fn kind(&self, pool: &str) -> Option<PoolKind> {
+        Some(self.find(pool)?.kind)
     }
 
     /// A pool's affinity. None if the pool does not run here.
@@ -113,14 +119,16 @@ impl Pools {
             let places = children.iter().map(|child| place_status(pool, child, now));
             let mut workers: Vec<_> = places.collect();
             let state = pool.state();
-            if pool.offer {
+            if pool.kind.is_external() {
                 let external = state.workers.iter();
-                workers.extend(external.map(|worker| worker_status(&state, worker, now)));
+                workers.extend(external.map(|worker| external_status(&state, worker, now)));
             }
             for worker in &mut workers {
                 worker.node_id = pool.shared.node_id;
                 worker.pool.clone_from(&pool.name);
-                worker.concurrency = state.settings.concurrency.name().to_owned();
+                if pool.kind != PoolKind::Fleet {
+                    worker.concurrency = state.settings.concurrency.name().to_owned();
+                }
             }
             workers
         };
@@ -133,7 +141,11 @@ impl Pools {
         let is_selected = |id: &str| worker_id.is_empty() || id == worker_id;
         let mut affected = Vec::new();
         // The node cannot replace external processes.
-        for pool in self.named(pool).iter().filter(|pool| !pool.offer) {
+        for pool in self
+            .named(pool)
+            .iter()
+            .filter(|pool| !pool.kind.is_external())
+        {
             affected.extend(pool.renew(|status| {
                 let is_renewed = match action {
                     Control::Restart => true,
@@ -161,7 +173,7 @@ impl Pools {
     pub fn loads(&self, tool: &str) -> Vec<Load> {
         let now = Instant::now();
         let node = self.inner.shared.node_id;
-        let load = |pool: &Arc<Pool>| pool.state().load(node, pool.offer, tool, now);
+        let load = |pool: &Arc<Pool>| pool.state().load(node, pool.kind, tool, now);
         self.all().iter().filter_map(load).collect()
     }
 
@@ -215,7 +227,9 @@ impl Pools {
                 affinity: state.settings.affinity.name().to_owned(),
                 workers: state.ready().map(worker).collect(),
                 circuits_open: state.open_circuits(now).cloned().collect(),
-                offer: pool.offer,
+                offer: pool.kind.is_external(),
+                fleet: pool.kind == PoolKind::Fleet,
+                only_calls: state.takes_only_calls(),
                 journal: state.settings.journal.name().to_owned(),
                 loading: count(state.loading()),
                 health: state.tool_health(now).collect(),
@@ -263,7 +277,7 @@ impl Pools {
             problem: pool.problem().map(|problem| problem.reason.clone()),
         };
         let pools = self.all();
-        let own_pools = pools.iter().filter(|pool| !pool.offer);
+        let own_pools = pools.iter().filter(|pool| !pool.kind.is_external());
         own_pools.map(readiness).collect()
     }
 }
@@ -282,17 +296,19 @@ snakepit_machine::text_enum! {
 
 impl State {
     /// The load for a tool, if the pool offers it.
-    pub(crate) fn load(&self, node: u64, offer: bool, tool: &str, now: Instant) -> Option<Load> {
+    pub(crate) fn load(&self, node: u64, kind: PoolKind, tool: &str, now: Instant) -> Option<Load> {
         let (exact, free) = (self.offers(tool), self.usable_slots(tool, now));
         (exact || self.offers(ANY_TOOL)).then(|| Load {
             node,
             pool: self.settings.name.clone(),
-            offer,
+            kind,
+            only_calls: self.takes_only_calls(),
             exact,
             slots: count(self.slots()),
             free: count(free.unwrap_or(0)),
             waiting: count(self.queued()),
             circuit_open: self.slots() == 0
+                || self.has_lost_external_workers()
                 || free.is_none()
                 || self.open_circuits(now).any(|name| name == tool),
         })
@@ -351,12 +367,16 @@ fn stats(pool: &Pool) -> cluster::Pool {
     cluster::Pool {
         name: pool.name.clone(),
         definition_json: serde_json::to_string(&*state.settings).unwrap_or_default(),
-        origin: if pool.offer { "offer" } else { "file" }.to_owned(),
+        origin: match pool.kind {
+            PoolKind::Offer => "offer".to_owned(),
+            _ => "file".to_owned(),
+        },
         node_id: pool.shared.node_id,
         placed: true,
         // Pools of external processes have size 0.
         desired: count(state.settings.size),
         ready: count(state.ready().count()),
+        secondary: count(state.ready().filter(|it| it.is_secondary()).count()),
         starting,
         waiting,
         backing_off,
@@ -417,6 +437,20 @@ fn place_status(pool: &Pool, child: &Child, now: Instant) -> cluster::Worker {
         place: count(child.index),
         ..worker.map_or_else(idle, |worker| worker_status(&state, worker, now))
     }
+}
+
+/// The status of a worker that has no place.
+fn external_status(pool: &State, worker: &Worker, now: Instant) -> cluster::Worker {
+    let (mut status, hello) = (worker_status(pool, worker, now), &worker.hello);
+    status.uptime_ms = ms(now.saturating_duration_since(worker.connected_at));
+    status.concurrency.clone_from(&hello.concurrency);
+    if worker.is_secondary() {
+        status.secondary_of = format!("{}-", hello.worker_id);
+    }
+    if worker.is_silent() {
+        status.problem = "it sends no heartbeats, so other workers get its work".into();
+    }
+    status
 }
 
 /// What a pool knows about a connected worker.

@@ -13,6 +13,7 @@
 //! <data>/scratch/             RocksDB: the rows of a replay, while the leader verifies a base
 //! <data>/keys/                keys of subjects
 //! <data>/tools.json           cache: the tools that the node's pools last had
+//! <data>/fleets.pb            cache: the tools that the workers of each fleet last had
 //! <data>/checked.json         how far the running check of the stored events has come
 //! <data>/restoring.json       instead of identity.json until a restore is complete
 //! ```

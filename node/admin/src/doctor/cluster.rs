@@ -7,7 +7,7 @@ use snakepit_client::{Client, EventQuery, StatusResponse};
 use snakepit_local::NodeRecord;
 use snakepit_local::check::{Check, Checks, Verdict};
 use snakepit_raft::CLOCKS_AGREE_MS;
-use snakepit_report::format::short_hash;
+use snakepit_report::format::{counted, short_hash};
 use snakepit_report::{Error, Result, failed};
 
 use super::CLUSTER_TIMEOUT;
@@ -88,7 +88,7 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
             // Other checks report nodes that do not answer.
             let members = client.list_workers_of_members().await.unwrap_or_default();
             let workers = members.into_iter().filter_map(|(_, workers)| workers.ok());
-            let workers: Vec<_> = workers.flatten().collect();
+            let workers = snakepit_client::merge_streams(workers.flatten());
             super::workers::check_crashes(&mut checks, &workers);
             super::workers::check_outliers(&mut checks, &workers);
             super::workers::check_packages(&mut checks, workers.into_iter());
@@ -351,8 +351,16 @@ async fn hash_at(client: &Client, node: &NodeStatus, position: u64) -> Result<Ve
 
 /// Check whether the workers of a pool are ready.
 fn check_pool(checks: &mut Checks, pool: &PoolStatus) {
-    let (ready, desired) = (pool.sum(|node| node.ready), pool.sum(|node| node.desired));
-    let mut found = format!("{ready} of {desired} workers are ready");
+    let (ready, desired) = (pool.ready(), pool.sum(|node| node.desired));
+    let code = Vec::from_iter(pool.code()).join(" and ");
+    let mut found = match pool.is_external() {
+        true if code.is_empty() => format!("it has {}", counted(ready, "external worker")),
+        true => format!(
+            "it has {} with code {code}",
+            counted(ready, "external worker")
+        ),
+        false => format!("{ready} of {desired} workers are ready"),
+    };
     let mut has_problem = false;
     for node in &pool.nodes {
         let circuits = node.circuits.iter();
@@ -381,9 +389,14 @@ fn check_pool(checks: &mut Checks, pool: &PoolStatus) {
             nodes.map(|node| format!("node {} has {}", node.node_id, node.code.join(" and ")));
         let nodes = nodes.collect::<Vec<_>>().join(", ");
         let found = format!("the workers of pool {name} run different code: {nodes}");
-        let remedy = format!(
-            "unless a rollout is in progress, install the same code everywhere, and run `snakepit worker restart --pool {name}`"
-        );
+        let remedy = match pool.is_external() {
+            true => format!(
+                "unless an update is in progress, restart the outdated workers in `snakepit worker ls --pool {name}`"
+            ),
+            false => format!(
+                "unless a rollout is in progress, install the same code everywhere, and run `snakepit worker restart --pool {name}`"
+            ),
+        };
         checks.warn("code", found, remedy);
     }
 }

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::Redirect;
 use futures_util::future::try_join_all;
-use snakepit_client::{Client, Worker, WorkerAction};
+use snakepit_client::{Client, Worker, WorkerAction, merge_streams};
 use snakepit_report::format::human_ms;
 
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text, count, plural};
@@ -24,7 +24,7 @@ const COLUMNS: &[&str] = &[
 pub(crate) async fn form(request: Request) -> Result {
     let live = live::start(&request, Subject::Cluster).await?;
     let (nodes, silent) = selected(&request).await?;
-    let workers: Vec<_> = nodes.into_iter().flat_map(|(_, workers)| workers).collect();
+    let workers = merge_streams(nodes.into_iter().flat_map(|(_, workers)| workers));
     let selection = SELECTION.map(|name| (name, request.text(name)));
     let asks = !request.text("action").is_empty();
     let columns = &COLUMNS[..COLUMNS.len() - usize::from(asks)];

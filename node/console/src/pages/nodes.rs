@@ -115,7 +115,7 @@ pub(super) fn pool_table(pools: &[Pool]) -> Block {
             let s = circuit.retry_after_ms / 1_000;
             Text::bad(format!("{tool}: {state}, retry in {s} s"))
         });
-        let ready = parts().map(|pool| pool.ready).sum();
+        let ready = parts().map(|pool| pool.ready - pool.secondary).sum();
         let desired = parts().map(|pool| pool.desired).sum();
         vec![
             Text::plain(name),

@@ -12,7 +12,7 @@
 //! | `metrics` | The gate of the metrics endpoint |
 //! | `receive_limit` | Limits the total size of incomplete requests |
 //! | `lineage` | Rejects clients that have used a restored cluster |
-//! | `relay` | Forwards requests to members that the client can't reach |
+//! | `relay` | Forwards requests to the member that they name |
 //! | `warnings` | Logs suspicious requests |
 
 mod cross_origin;
@@ -52,7 +52,7 @@ pub(crate) use self::cross_origin::is_localhost_or_ip;
 pub(crate) use self::lineage::LineageCheckLayer;
 pub(crate) use self::metrics::MetricsGate;
 use self::permissions::{is_granted_to_tools, required_permission};
-pub(crate) use self::relay::Relay;
+pub(crate) use self::relay::Members;
 pub(crate) use self::revocation::Revocation;
 use self::revocation::until_revoked;
 pub(crate) use self::token::is_malformed_token;
@@ -65,7 +65,7 @@ use crate::gate::receive_limit::with_receive_quota;
 use crate::gate::warnings::warn_about_principal;
 use crate::listen::{Caller, Remote, Untrusted};
 use crate::quota::Quota;
-use crate::request::{Permission, RequestOptions, VerifiedUser};
+use crate::request::{Permission, RequestOptions, VerifiedUser, all_sessions_denial};
 use crate::telemetry::access::Access;
 
 /// Client-streaming methods. Their messages are processed as they arrive, so their total size isn't limited.
@@ -194,15 +194,11 @@ impl Gate {
                 "this address accepts only requests from running tool calls; hint: connect to the node's client address",
             ));
         }
-        // Only the node's own workers may ask for access to all sessions. They run as its Unix user, so they could
-        // reach any session as a client anyway, which external workers can't.
+        // The node's own workers may ask for access to all sessions. They run as its Unix user, so they could reach any
+        // session as a client anyway. For a fleet's worker, its user decides, once its call is known.
         let wants_all = RequestOptions::wants_all_sessions(request.headers());
-        if wants_all && !self.tools_only {
-            let reason = format!(
-                "only workers that the node has started can send {}; hint: connect as a client",
-                headers::SESSIONS
-            );
-            return Err(denied(Code::PermissionDenied, reason));
+        if wants_all && !self.tools_only && !(has_user && has_call_token) {
+            return Err(denied(Code::PermissionDenied, all_sessions_denial()));
         }
         let lists_all_sessions = wants_all && path == "/snakepit.cluster.v1.Cluster/ListSessions";
         if has_call_token && !is_granted_to_tools(permission) && !lists_all_sessions {
@@ -392,7 +388,7 @@ where
     if permission == Permission::OfferTools {
         set_verified_principal(request.headers_mut(), &user);
     }
-    let user = match is_tool {
+    let user = match is_tool && !RequestOptions::wants_all_sessions(request.headers()) {
         true => Arc::new(user.for_tools()),
         false => user,
     };

@@ -6,8 +6,10 @@
 //! | `requests` | Short requests about keys, releases and calls |
 //! | `items` | Streams a job's items from the node that runs it |
 //! | `health` | Summarizes how a pool's tools and workers fare on the other nodes |
+//! | `external` | The code and the tools of external workers on the other nodes |
 //! | `known_tools` | Omits unchanged tool specs from load reports |
 
+mod external;
 mod health;
 mod items;
 
@@ -20,7 +22,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt};
-use snakepit_pool::{Affinity, Busy, Journal, KnownTool, Load, Provider, StartingPool};
+use snakepit_pool::{Affinity, Busy, Journal, KnownTool, Load, PoolKind, Provider, StartingPool};
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk, ToolSpec};
 use snakepit_proto::headers;
 use snakepit_proto::peer::calls_client::CallsClient;
@@ -280,7 +282,7 @@ impl Peers {
                 read(KnownTool {
                     node,
                     spec,
-                    offer: pool.offer,
+                    kind: PoolKind::of_report(pool),
                     is_served: pool.slots > 0,
                 });
             }
@@ -295,7 +297,7 @@ impl Peers {
             is_selected.then(|| {
                 read(Provider {
                     spec: pool.tools.iter().find(|spec| spec.name == tool),
-                    offer: pool.offer,
+                    kind: PoolKind::of_report(pool),
                     journal: Journal::from_name(&pool.journal).unwrap_or_default(),
                 })
             })
@@ -358,7 +360,8 @@ impl Peers {
             provides_tool(pool, tool).then(|| Load {
                 node,
                 pool: pool.name.clone(),
-                offer: pool.offer,
+                kind: PoolKind::of_report(pool),
+                only_calls: pool.only_calls,
                 exact: pool.tools.iter().any(|spec| spec.name == tool),
                 slots: pool.slots,
                 free: free.saturating_sub(load.calls_since_poll),
@@ -459,13 +462,21 @@ impl Peers {
 
     /// Whether a node that only just became unresponsive provided `tool`. A nonempty `name` selects only that pool.
     pub fn recently_had_tool(&self, tool: &str, name: &str) -> bool {
-        let has_tool = |pool: &PoolCapacity| {
+        self.recently_had(|pool| {
             (name.is_empty() || pool.name == name) && provides_tool(pool, tool)
-        };
+        })
+    }
+
+    /// The same for the pools whose workers the nodes start.
+    pub fn recently_managed_tool(&self, tool: &str) -> bool {
+        self.recently_had(|pool| !pool.offer && provides_tool(pool, tool))
+    }
+
+    fn recently_had(&self, matches: impl Fn(&PoolCapacity) -> bool) -> bool {
         self.all().values().any(|peer| {
             let load = peer.load.locked();
             load.recent_report()
-                .is_some_and(|it| it.pools.iter().any(has_tool))
+                .is_some_and(|it| it.pools.iter().any(&matches))
         })
     }
 

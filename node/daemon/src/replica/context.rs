@@ -4,15 +4,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use snakepit_machine::{JobRows as _, Origin, Principal, RowsExt as _, attempt_of};
-use snakepit_pool::ToolCall;
+use snakepit_pool::{CallContext, ToolCall};
 use tokio::time::Instant;
 
 use super::Replica;
 use crate::failure::Failure;
 use crate::quota::QuotaPermit;
 use crate::request::{
-    RequestContext, RequestOptions, Requester, ResponseReads, VerifiedUser, call_principal,
-    request_principal,
+    Permission, RequestContext, RequestOptions, Requester, ResponseReads, VerifiedUser,
+    all_sessions_denial, call_principal, request_principal,
 };
 use crate::telemetry::correlation::CorrelationId;
 
@@ -23,7 +23,16 @@ impl Replica {
         let wants_all_sessions = options.wants_all_sessions;
         let mut context = self.context_without_admission(options);
         if wants_all_sessions {
-            context.user = self.job_user(&context.origin.call_id)?.map(Arc::new);
+            let worker = context.user.take();
+            if let Some(worker) = &worker {
+                check_is_fleet_client(worker, context.call.as_ref())?;
+            }
+            let user = self.job_user(&context.origin.call_id)?;
+            context.user = match worker {
+                Some(worker) => Some(user.unwrap_or_default().through(worker)),
+                None => user,
+            }
+            .map(Arc::new);
         }
         context.requester = match &context.call {
             Some(call) => Requester::of_call(&call.call_id),
@@ -152,4 +161,19 @@ impl Replica {
         origin.principal = call_principal(principal, self.user.as_deref());
         Ok(context)
     }
+}
+
+/// An external worker may only ask for access to all sessions if it could reach them as a client anyway, and if nobody else
+/// can have the call.
+fn check_is_fleet_client(user: &VerifiedUser, call: Option<&CallContext>) -> Result<(), Failure> {
+    let name = &user.name;
+    if call.is_none_or(|call| call.served_by != *name) {
+        return Err(Failure::denied(all_sessions_denial()));
+    }
+    if !user.can(Permission::Call) {
+        return Err(Failure::denied(format!(
+            "the job needs other sessions than its own, but user {name}, who serves its pool, isn't a client; hint: give {name} the role client too, with --sessions; see docs/guides/capacity.md#access"
+        )));
+    }
+    Ok(())
 }

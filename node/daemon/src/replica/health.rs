@@ -62,6 +62,11 @@ impl Replica {
         *self.health.standing.borrow() == Standing::Ready
     }
 
+    /// Whether this node claims jobs, unless they are paused.
+    pub(crate) fn can_run_jobs(&self) -> bool {
+        self.group.takes_jobs() && self.check_in_service().is_ok() && self.check_writable().is_ok()
+    }
+
     /// Reassesses this node's health, and wakes whatever waits for a change. Nothing is released before `grace_end`.
     pub(super) fn update_health(&self, grace_end: Instant) {
         let status = self.group.status();

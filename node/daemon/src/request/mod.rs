@@ -27,7 +27,7 @@ use snakepit_raft::Consistency;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::options::RequestOptions;
+pub(crate) use self::options::{RequestOptions, all_sessions_denial};
 pub(crate) use self::principal::{call_principal, request_principal};
 pub(crate) use self::roles::{INVITATION_ROLE, Permission, is_allowed, role_names, roles_with};
 pub(crate) use self::trail::Trail;
@@ -182,6 +182,8 @@ impl RequestContext {
         if let Some(user) = &self.user
             && !user.may_use(session_id)
         {
+            let worker = user.worker.as_ref();
+            let user = worker.filter(|it| !it.may_use(session_id)).unwrap_or(user);
             let hint = match user.is_other_users_jobs_session(session_id) {
                 true => {
                     "it holds another user's jobs, so submit shared jobs to an ordinary session"

@@ -28,6 +28,14 @@ const CONSISTENCIES: [(&str, Consistency); 3] = [
 /// The values of the [`headers::ARRAYS`] header.
 const ARRAYS: [(&str, Arrays); 2] = [("json", Arrays::Json), ("raw", Arrays::Raw)];
 
+/// Why a sender other than a pool's or a fleet's worker can't ask for access to all sessions.
+pub(crate) fn all_sessions_denial() -> String {
+    format!(
+        "only workers that the node has started can send {}, and those of a fleet; hint: connect as a client",
+        headers::SESSIONS
+    )
+}
+
 /// A request's options and caller, before admission. The default describes the node's own internal requests.
 #[derive(Debug, Default)]
 pub(crate) struct RequestOptions {
@@ -39,7 +47,7 @@ pub(crate) struct RequestOptions {
     pub call_token: String,
     /// Whether a read should leave its session's expiry time unchanged.
     pub skips_ttl_refresh: bool,
-    /// Whether a job asks for access to all of its user's sessions. The gate has already checked that its worker may.
+    /// Whether a job asks for access to all of its user's sessions.
     pub wants_all_sessions: bool,
     /// The caller's declared name. May be empty.
     pub principal: String,

@@ -55,6 +55,8 @@ pub struct VerifiedUser {
     pub sessions: Vec<String>,
     /// Used to recognize other users' jobs sessions. `None` if this user may access all of them.
     pub store: Option<Arc<StateStore>>,
+    /// The user of the fleet whose worker acts for this one. Its session patterns apply too.
+    pub worker: Option<Arc<Self>>,
 }
 
 impl fmt::Debug for VerifiedUser {
@@ -79,6 +81,21 @@ impl VerifiedUser {
             roles: row.roles.clone(),
             sessions: row.sessions.clone(),
             store: None,
+            worker: None,
+        }
+    }
+
+    /// Restricts a job's user to the sessions that the user of its fleet may access too.
+    pub(crate) fn through(self, worker: Arc<Self>) -> Self {
+        Self {
+            // Whoever reads the patterns must see that there are restrictions.
+            sessions: match self.sessions.is_empty() {
+                true => worker.sessions.clone(),
+                false => self.sessions,
+            },
+            store: self.store.or_else(|| worker.store.clone()),
+            worker: Some(worker),
+            ..self
         }
     }
 
@@ -99,9 +116,17 @@ impl VerifiedUser {
 
     /// Whether the user may access a session. An empty id, for data outside any session, is always allowed.
     pub(crate) fn may_use(&self, session_id: &str) -> bool {
-        let matches = |pattern: &String| glob::matches(pattern, session_id);
-        (session_id.is_empty() || self.sessions.is_empty() || self.sessions.iter().any(matches))
+        self.has_pattern_for(session_id)
+            && self
+                .worker
+                .as_ref()
+                .is_none_or(|it| it.has_pattern_for(session_id))
             && !self.is_other_users_jobs_session(session_id)
+    }
+
+    fn has_pattern_for(&self, session_id: &str) -> bool {
+        let matches = |pattern: &String| glob::matches(pattern, session_id);
+        session_id.is_empty() || self.sessions.is_empty() || self.sessions.iter().any(matches)
     }
 
     /// Whether the user may access a session's jobs. This includes the user's own jobs session, even if
@@ -223,6 +248,25 @@ mod tests {
             ("jobs:ann", false),
         ] {
             assert_eq!(limited.may_use(session_id), allowed, "{session_id}");
+        }
+    }
+
+    #[test]
+    fn a_fleet_reaches_only_the_sessions_of_both_users() {
+        let user = |sessions: &str| VerifiedUser {
+            sessions: sessions.split_whitespace().map(str::to_owned).collect(),
+            ..VerifiedUser::default()
+        };
+        for (of_job, of_fleet, expected) in [
+            ("", "", "a1 a2 b1"),
+            ("a*", "", "a1 a2"),
+            ("", "?1", "a1 b1"),
+            ("a*", "?1", "a1"),
+        ] {
+            let both = user(of_job).through(Arc::new(user(of_fleet)));
+            let allowed = ["a1", "a2", "b1"].into_iter().filter(|it| both.may_use(it));
+            assert_eq!(Vec::from_iter(allowed).join(" "), expected);
+            assert_eq!(both.sessions.is_empty(), expected == "a1 a2 b1");
         }
     }
 

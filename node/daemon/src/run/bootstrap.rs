@@ -109,17 +109,23 @@ async fn request_join(node: &Node) -> Result<(), ClientError> {
     };
     let local = local_member(node);
     let is_already_added = |member: &Member| {
-        member.incarnation == local.incarnation && (member.voter || !member.change.is_empty())
+        let is_done = member.voter || !settings.vote || !member.change.is_empty();
+        member.incarnation == local.incarnation && is_done
     };
     if status.members.iter().any(is_already_added) {
         return Ok(());
     }
     let cluster = Client::new([endpoint.clone()], options)?.with_timeout(CHANGE_TIMEOUT);
-    let voter = Member {
-        voter: true,
+    let member = Member {
+        voter: settings.vote,
         ..local
     };
-    let ids = cluster.change_nodes(vec![voter], Vec::new()).await?;
+    let ids = cluster.change_nodes(vec![member], Vec::new()).await?;
     tracing::info!(?ids, "the cluster has added this node");
+    if settings.vote {
+        tracing::info!(
+            "it is a voter, so remove it from the cluster before you stop it for good; hint: give autoscaled nodes node.vote = false"
+        );
+    }
     Ok(())
 }

@@ -16,6 +16,7 @@ use snakepit_proto::peer::keys_server::KeysServer;
 use snakepit_proto::peer::releases_server::ReleasesServer;
 use snakepit_proto::session::jobs_server::{self, JobsServer};
 use snakepit_proto::session::sessions_server::{self, SessionsServer};
+use snakepit_proto::worker::worker_service_server::WorkerServiceServer;
 use snakepit_raft::{CopiesService, Guard, PEER_MESSAGE_BYTES_MAX};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -23,7 +24,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tower::{Layer as _, Service as _};
 
-use crate::gate::{Gate, LineageCheckLayer, Relay, Users};
+use crate::gate::{Gate, LineageCheckLayer, Members, Users};
 use crate::listen::{Listener, REQUESTS_GRACE, tool_frames};
 use crate::ops::health::{Readiness, report_health};
 use crate::services::{Grpc, Node};
@@ -96,16 +97,15 @@ pub(crate) async fn serve_clients(
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
     let (replica, grpc) = (&node.replica, Grpc(node.clone()));
-    // The service through which external workers offer their tools.
-    let offers = node.pools.offers(replica.settings.limits.message_bytes_max);
+    let members = Members::new(replica.clone());
     let mut routes = Routes::builder();
     routes
-        .add_service(size_limited_service!(BridgeServiceServer, node))
-        .add_service(Relay::new(replica, ClusterServer::new(grpc.clone())))
-        .add_service(Relay::new(replica, AuditServer::new(grpc)))
-        .add_service(size_limited_service!(SessionsServer, node))
-        .add_service(size_limited_service!(JobsServer, node))
-        .add_service(offers)
+        .add_service(members.relay(size_limited_service!(BridgeServiceServer, node)))
+        .add_service(members.relay(ClusterServer::new(grpc.clone())))
+        .add_service(members.relay(AuditServer::new(grpc)))
+        .add_service(members.relay(size_limited_service!(SessionsServer, node)))
+        .add_service(members.relay(size_limited_service!(JobsServer, node)))
+        .add_service(size_limited_service!(WorkerServiceServer, node))
         .add_service(health_service)
         .add_service(reflection);
     let gate = Gate::for_clients(&replica.settings).with_users(users);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{Event, JobRow, JobRows as _, OPEN_EPOCH, Payload, RowsExt as _};
-use snakepit_pool::{CallError, JobAttempt, Provider, Reservation, ToolCall};
+use snakepit_pool::{CallError, JobAttempt, PoolKind, Provider, Reservation, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::values::any_from_json;
 use snakepit_proto::worker;
@@ -115,10 +115,13 @@ impl JobExecutor {
                     response.result = Some(null);
                     response.binary_result = payload;
                 }
-                Ok(
-                    AttemptOutcome::from_response(call, response)
-                        .with_permit(permit, uses_prefetch),
-                )
+                let code = response.code.clone();
+                let mut outcome = AttemptOutcome::from_response(call, response);
+                let pool = self.pools.kind(&attempt.job.pool);
+                if pool != Some(PoolKind::Managed) {
+                    Box::pin(self.hand_over(&attempt.job.row, &code, &mut outcome)).await;
+                }
+                Ok(outcome.with_permit(permit, uses_prefetch))
             }
             Err(Failure::Call(error @ CallError::DeadlineExceeded { maybe: false })) => {
                 let cause =
@@ -198,6 +201,8 @@ impl JobExecutor {
             .rows()
             .workflow(&row.session_id, &row.name);
         matches!(workflow, Ok(Some(_)))
+            // A fleet has no such workers, but may have older ones in which the tool still is a workflow.
+            && self.pools.kind(pool) != Some(PoolKind::Fleet)
             && self
                 .pools
                 .providers(&row.tool, pool, is_workflow)

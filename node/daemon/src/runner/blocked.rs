@@ -1,5 +1,7 @@
-//! Counts the blocked workflows. The leader also retries each one whose pool has moved on from the release that blocked it.
+//! Counts the blocked workflows. The leader also retries each one once there is other code than that which blocked it: a
+//! new release, or an external worker.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,32 +12,38 @@ use snakepit_machine::{
 use snakepit_proto::hex;
 use snakepit_storage::StateStore;
 
+use super::handover::{tried_codes, untried_codes};
 use crate::failure::Failure;
-use crate::replica::Replica;
 use crate::replica::events::event_at;
+use crate::tools::Catalog;
 
 const BLOCKED_METRIC: &str = "snakepit_workflows_blocked";
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of jobs retried at once.
 const BATCH_MAX: usize = 256;
 
-pub(super) async fn run_sweeper(replica: Arc<Replica>) {
+pub(super) async fn run_sweeper(catalog: Arc<Catalog>) {
     metrics::gauge!(BLOCKED_METRIC).set(0);
-    // The log position of the last sweep, and whether this node was the leader then.
-    let mut swept = (0, false);
+    let replica = &catalog.replica;
+    // The log position of the last sweep, and the code of the external workers if this node was the leader then.
+    let mut swept = (0, None);
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let is_leader = replica.group.status().leader == Some(replica.id());
-        let current = (replica.state.head().position, is_leader);
+        let codes = is_leader.then(|| {
+            let local = catalog.pools.external_codes(None, None).into_iter();
+            BTreeSet::from_iter(local.chain(catalog.peers.all_external_codes()))
+        });
+        let current = (replica.state.head().position, codes);
         if current == swept {
             continue;
         }
-        let checked = match (is_leader, swept) {
-            (false, _) => u64::MAX,
-            (true, (position, true)) => position,
-            (true, (_, false)) => 0,
+        let checked = match &current.1 {
+            None => u64::MAX,
+            codes if *codes == swept.1 => swept.0,
+            Some(_) => 0,
         };
-        match sweep(&replica, checked).await {
+        match sweep(&catalog, checked).await {
             Ok(()) => swept = current,
             Err(failure) => tracing::debug!(?failure, "cannot check the blocked workflows"),
         }
@@ -43,7 +51,8 @@ pub(super) async fn run_sweeper(replica: Arc<Replica>) {
 }
 
 /// Only jobs that were blocked after the position `checked`, and rollouts that ended after it, can cause a retry.
-async fn sweep(replica: &Replica, checked: u64) -> Result<(), Failure> {
+async fn sweep(catalog: &Arc<Catalog>, checked: u64) -> Result<(), Failure> {
+    let (replica, catalog) = (&catalog.replica, catalog.clone());
     let read = replica.read_view(move |state, rows| {
         let releases = rows.releases()?;
         let mut count = 0;
@@ -52,7 +61,7 @@ async fn sweep(replica: &Replica, checked: u64) -> Result<(), Failure> {
             let job = job?;
             count += 1;
             if job.position.max(releases.last_ended) > checked
-                && has_new_release(state, &releases, &job)?
+                && has_other_code(&catalog, state, &releases, &job, checked == 0)?
             {
                 outdated.push(UnblockJob {
                     session_id: job.session_id.clone(),
@@ -72,10 +81,13 @@ async fn sweep(replica: &Replica, checked: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-fn has_new_release(
+/// `is_new_code` says whether the code of external workers may have changed since the last sweep.
+fn has_other_code(
+    catalog: &Catalog,
     state: &StateStore,
     releases: &ReleasesRow,
     job: &JobRow,
+    is_new_code: bool,
 ) -> Result<bool, Failure> {
     let Some(ending) = job
         .ending
@@ -87,13 +99,17 @@ fn has_new_release(
     let Payload::CallEnded(attempt) = event_at(state, ending.call_position)?.payload else {
         return Ok(false);
     };
+    let mut tried = tried_codes(job);
+    tried.insert(attempt.code.clone());
+    let has_external = !untried_codes(catalog, job, &tried).is_empty();
     // The node has blocked it, without asking a worker.
     if attempt.code.is_empty() {
-        return Ok(releases.last_ended > job.position);
+        return Ok(releases.last_ended > job.position || (has_external && is_new_code));
     }
     let current = releases
         .pools
         .get(&attempt.pool)
         .and_then(|pool| pool.current.as_ref());
-    Ok(current.is_some_and(|release| !hex(&release.digest).starts_with(&attempt.code)))
+    Ok(has_external
+        || current.is_some_and(|release| !hex(&release.digest).starts_with(&attempt.code)))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use snakepit_machine::stored::JobOptions;
 use snakepit_machine::{JOB_RETRIES_MAX, JobEnding, JobRules};
-use snakepit_pool::{JobRoom, JobTerms, Pools, Provider};
+use snakepit_pool::{JobRoom, JobTerms, PoolKind, Pools, Provider};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::session::Submit;
 use snakepit_proto::tools::ANY_TOOL;
@@ -18,6 +18,7 @@ use snakepit_storage::identity::write_json;
 use tokio_util::sync::CancellationToken;
 
 use super::JobExecutor;
+use super::handover::tried_codes;
 use crate::failure::Failure;
 use crate::jobs::{Parameters, arguments};
 use crate::locks::Locked as _;
@@ -52,12 +53,14 @@ impl JobExecutor {
             let mut local_loads = loads.iter().filter(|load| load.node == self.replica.id());
             local_loads.any(|load| load.pool == pool)
         };
-        let is_default = |tool: &str| is_candidate(tool, "") && !self.may_belong_to_idle_pool(tool);
+        let is_default = |tool: &str| {
+            is_candidate(tool, "") && !self.may_belong_to_idle_pool(tool, capacity.kind)
+        };
         let rate_of = |tool: &str| self.pools.providers(tool, &pool, rate_limit).pop();
         let only_streams = |tool: Provider<'_>| tool.spec.is_some_and(|spec| spec.only_streams());
         let streams = |tool: &str| self.pools.providers(tool, &pool, only_streams) == [true];
         let offer = |(name, running_max): (String, u32)| ToolOffer {
-            is_default: !capacity.offer || is_default(&name),
+            is_default: !capacity.kind.is_external() || is_default(&name),
             rate: rate_of(&name).flatten(),
             streams: streams(&name),
             name,
@@ -88,10 +91,14 @@ impl JobExecutor {
     /// Whether a pool that currently has no workers might provide a tool. Such a pool takes precedence over external
     /// processes and wildcard adapters. They must not run its jobs in the meantime, because their result would be
     /// final.
-    fn may_belong_to_idle_pool(&self, tool: &str) -> bool {
+    fn may_belong_to_idle_pool(&self, tool: &str, kind: PoolKind) -> bool {
         let peers = &self.catalog.peers;
+        let was_on_lost_node = match kind {
+            PoolKind::Fleet => peers.recently_managed_tool(tool),
+            _ => peers.recently_had_tool(tool, ""),
+        };
         !peers.have_all_been_polled()
-            || peers.recently_had_tool(tool, "")
+            || was_on_lost_node
             || self.known_tools.any_pool_had(tool)
             // A pool that is starting could have any tool.
             || !self.catalog.starting_pools("").is_empty()
@@ -117,6 +124,12 @@ impl JobExecutor {
     /// happens during a rolling deployment.
     async fn needs_other_version(&self, job: &ReadyJob) -> bool {
         let row = &job.row;
+        // What workers have answered counts more than a prediction from their schemas.
+        if !tried_codes(row).is_empty() {
+            let wanted = self.codes_to_try(row);
+            let local = self.pools.external_codes(Some(&job.pool), Some(&row.tool));
+            return !wanted.is_empty() && !local.iter().any(|code| wanted.contains(code));
+        }
         let read = |provider: Provider<'_>| provider.spec.cloned();
         let Some(Some(local_spec)) = self.pools.providers(&row.tool, &job.pool, read).pop() else {
             return false;
@@ -126,7 +139,9 @@ impl JobExecutor {
             |provider: Provider<'_>| provider.spec.filter(differs).map(Parameters::from_spec);
         let other_versions = self.catalog.read_providers(&row.tool, &row.pool, read);
         let other_versions: Vec<_> = other_versions.flatten().collect();
-        if other_versions.is_empty() {
+        // A node's spec is only that of its newest worker, so external workers with different code get a try instead.
+        if other_versions.is_empty() || self.catalog.external_codes(&row.tool, &row.pool).len() > 1
+        {
             return false;
         }
         // Its arguments can't be loaded yet.
@@ -281,7 +296,7 @@ mod tests {
     fn job_rules(spec: &ToolSpec, options: JobOptions) -> JobRules {
         let tool = Provider {
             spec: Some(spec),
-            offer: false,
+            kind: PoolKind::Managed,
             journal: Journal::Off,
         };
         merge_rules(&tool, &options)

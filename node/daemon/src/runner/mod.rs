@@ -12,9 +12,10 @@
 //! | `items` | Buffers the values that a tool yields, for streaming clients |
 //! | `outcome` | Holds what a run produced |
 //! | `retry` | Decides whether and when a job runs again |
+//! | `handover` | Passes a job to other code if an external worker's can't run it |
 //! | `finish` | Commits the outcome |
 //! | `provisional_serial` | Unblocks jobs that were serial only because their tool was unknown |
-//! | `blocked` | Counts blocked workflows, and retries them after a deploy |
+//! | `blocked` | Counts blocked workflows, and retries them when there is new code |
 //! | `early_wake` | Wakes the workflows that a deploy's check may have missed |
 //! | `schedules` | Submits the runs of declared schedules |
 //! | `metrics` | Reports job metrics |
@@ -24,6 +25,7 @@ mod blocked;
 mod claim;
 mod early_wake;
 mod finish;
+mod handover;
 mod items;
 mod metrics;
 mod outcome;
@@ -88,7 +90,7 @@ pub(crate) fn start(
     let metrics = executor.clone().run_metrics();
     tasks::spawn_until(stop, metrics);
     tasks::spawn_until(stop, executor.clone().run_slot_reclaimer());
-    tasks::spawn_until(stop, blocked::run_sweeper(catalog.replica.clone()));
+    tasks::spawn_until(stop, blocked::run_sweeper(catalog.clone()));
     tasks::spawn_until(stop, schedules::run_ticker(catalog.clone()));
     let sweeper = provisional_serial::run_sweeper(catalog);
     tasks::spawn_until(stop, sweeper);
@@ -132,7 +134,13 @@ impl Workers for JobExecutor {
     fn reserve(&self, job: &ReadyJob) -> Option<Reservation> {
         let (row, terms) = (&job.row, self.reservation_terms(job)?);
         self.pools
-            .reserve_for_job(&job.pool, &row.tool, row.id(), terms)
+            .reserve_for_job(
+                &job.pool,
+                &row.tool,
+                row.id(),
+                terms,
+                self.codes_to_try(row),
+            )
             .map(Reservation)
     }
 

@@ -24,6 +24,8 @@ pub(super) struct AttemptOutcome {
     pub(super) is_outdated: bool,
     /// Whether the run conflicted with another writer, and will be repeated.
     pub(super) has_conflict: bool,
+    /// Whether the worker has rejected the arguments, and one with other code gets the job.
+    pub(super) is_handed_over: bool,
     /// Why the run failed, if the result doesn't say.
     pub(super) reason: String,
     /// The step whose exception has failed a workflow. The names of steps are never encrypted.
@@ -81,6 +83,7 @@ impl AttemptOutcome {
                 .and_then(|error| Some((error.wait?, error.retry_after_ms.unwrap_or(0)))),
             is_outdated: std::mem::take(&mut response.outdated),
             has_conflict: false,
+            is_handed_over: false,
             failed_step: response.metadata.remove("snakepit.failed_step"),
             result: Ok(response),
             reason: String::new(),
@@ -108,7 +111,7 @@ impl AttemptOutcome {
     /// contain values.
     pub(super) fn reject(&mut self, rejection: &Rejection, reason: &str) {
         (self.changes, self.wait) = (Bytes::new(), None);
-        self.suspension = None;
+        (self.suspension, self.is_handed_over) = (None, false);
         reason.clone_into(&mut self.reason);
         if let Ok(response) = &mut self.result {
             *response = rejected_response(std::mem::take(response), rejection);

@@ -6,6 +6,7 @@
 //! | asked to be postponed | Another attempt that doesn't use a retry | `decide_retry` |
 //! | called `wait_for` | The same, after a write to its variable or its timeout | `decide_retry` |
 //! | had a conflict | The tool runs again, usually within the same attempt | `resolve_conflict` |
+//! | needs other code | Another attempt that doesn't use a retry | `handover` |
 //! | lost its worker | Another attempt, if the job is safe to repeat | `lost_attempt` |
 //!
 //! This module proposes the delay. The state machine (`raft/machine/src/commands/jobs/ending.rs`) then counts the
@@ -82,6 +83,8 @@ impl JobExecutor {
         } else if let Some((_, reason)) = &outcome.suspension {
             decision.outcome = EndAttempt::LATER.into();
             decision.reason.clone_from(reason);
+        } else if outcome.is_handed_over {
+            (decision.outcome, decision.retry_after_ms) = (EndAttempt::LATER.into(), Some(0));
         } else if outcome.wants_postponement()
             && postponement_count < POSTPONEMENTS_MAX
             && self.replica.machine_version() >= PACING_SINCE

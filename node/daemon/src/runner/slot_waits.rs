@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_machine::JobRows as _;
-use snakepit_pool::{Demand, Provider, Reservation};
+use snakepit_pool::{Demand, PoolKind, Provider, Reservation};
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_raft::ReadyJob;
 use tokio::sync::Notify;
@@ -24,8 +24,9 @@ impl JobExecutor {
         reservation: &Reservation,
     ) -> Option<Arc<Notify>> {
         let tool = &job.row.tool;
-        // An external worker shares its slots among all nodes.
-        let is_eligible = |provider: Provider<'_>| !provider.offer && is_workflow(provider);
+        // The worker of an offer shares its slots among all nodes.
+        let is_eligible =
+            |provider: Provider<'_>| provider.kind != PoolKind::Offer && is_workflow(provider);
         // A rate limit counts attempts, so it also paces the rounds of a loop.
         if job.rate.is_some()
             || self.pools.providers(tool, &job.pool, is_eligible).pop() != Some(true)
@@ -60,9 +61,7 @@ impl JobExecutor {
         read(&Demand {
             has_ready_jobs: &has_ready_jobs,
             pools_with_queues: self.catalog.peers.pools_with_queues(),
-            is_paused: pauses.is_ok_and(|it| it.covers(replica.id()))
-                || !replica.group.takes_jobs()
-                || self.check_can_commit().is_err(),
+            is_paused: pauses.is_ok_and(|it| it.covers(replica.id())) || !replica.can_run_jobs(),
         })
     }
 }

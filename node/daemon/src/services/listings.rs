@@ -2,6 +2,7 @@
 //! lists arbitrarily long, so their entries (called offers) are dropped first or listed last.
 
 use prost::Message;
+use snakepit_pool::PoolKind;
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::ListToolsResponse;
 use snakepit_proto::cluster::list_tools_response::Tool;
@@ -50,7 +51,11 @@ pub(crate) fn page_of_tools(
     bytes_max: usize,
 ) -> ListToolsResponse {
     let with_sort_key = |tool: ListedTool| {
-        let key = format!("{}{}", u8::from(tool.offer), tool.spec.name);
+        let key = format!(
+            "{}{}",
+            u8::from(tool.kind == PoolKind::Offer),
+            tool.spec.name
+        );
         let (spec, nodes) = (Some(tool.spec), tool.nodes);
         (key, Tool { spec, nodes })
     };
@@ -101,7 +106,10 @@ mod tests {
                 description: "d".repeat(bytes),
                 ..ToolSpec::default()
             },
-            offer: name.starts_with('o'),
+            kind: match name.starts_with('o') {
+                true => PoolKind::Offer,
+                false => PoolKind::Managed,
+            },
             nodes: vec![1],
         };
         let (mut pages, mut token) = (Vec::new(), String::new());

@@ -21,6 +21,7 @@ mod serve;
 pub(crate) mod sessions;
 mod users;
 pub(crate) mod watch;
+mod workers;
 pub(crate) mod workflows;
 
 use std::sync::atomic::AtomicBool;

@@ -59,6 +59,8 @@ async fn plan_locally(
 }
 
 pub(super) async fn plan(scope: Scope, request: PlanReleaseRequest) -> Reply<PlanReleaseResponse> {
+    let pools = &scope.node.cluster_pools;
+    pools.check_may_deploy(&request.pool).await?;
     let mut plan = match plan_locally(&scope, &request).await {
         Err(failure @ Failure::Refused(_)) => {
             let peers = &scope.node.peers;
@@ -86,6 +88,8 @@ pub(super) async fn stage(
 ) -> Reply<StageReleaseResponse> {
     let release = request.release.unwrap_or_default();
     let (pool, definition_json) = check_definition(&request.pool, &release.definition_json)?;
+    let pools = &scope.node.cluster_pools;
+    pools.check_may_deploy(&request.pool).await?;
     prepare_settings(&scope.node.replica, &pool).await?;
     let body = Body::StageRelease(StageRelease {
         pool: request.pool,

@@ -46,7 +46,10 @@ fn validate_user(request: &PutUserRequest) -> Result<(), Failure> {
             roles.join(", ")
         )));
     }
-    let obeys_patterns = |role: &String| role == "client" || role == "eraser";
+    // Patterns never limit the sessions of a worker's calls, but they do limit what a fleet reaches as a client.
+    let is_client = request.roles.iter().any(|role| role == "client");
+    let obeys_patterns =
+        |role: &String| role == "client" || role == "eraser" || (role == "worker" && is_client);
     let may_have_patterns = !request.roles.is_empty() && request.roles.iter().all(obeys_patterns);
     if !request.sessions.is_empty() && !may_have_patterns {
         return Err(Failure::Invalid(format!(
@@ -111,6 +114,7 @@ mod tests {
         };
         for (name, roles, sessions) in [
             ("ann", "client", "team-a/*"),
+            ("shop", "client worker", "chat-*"),
             ("ann", "admin auditor", ""),
             ("ann", "", ""),
         ] {
@@ -126,6 +130,7 @@ mod tests {
             ("ann", "root", "", "auditor, worker, deployer, admin"),
             ("ann", "admin client", "a", "cannot have session patterns"),
             ("ann", "auditor", "a", "cannot have session patterns"),
+            ("shop", "worker", "a", "cannot have session patterns"),
         ] {
             let error = check(name, roles, sessions).unwrap_err();
             assert!(error.contains(reason), "{error}");

@@ -4,15 +4,16 @@
 //! pools that would receive the call (see `placement`), so an external process can't override a tool of a real pool.
 //! Throughout this module, an empty `pool` argument means any pool.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use snakepit_machine::{PoolRow, Rate};
-use snakepit_pool::{Journal, KnownTool, Provider, StartingPool, ToolCall};
+use snakepit_pool::{Journal, KnownTool, PoolKind, Provider, StartingPool, ToolCall};
 use snakepit_proto::bridge::ToolSpec;
 
 use super::Catalog;
+use super::placement::candidates;
 use crate::failure::Failure;
 
 /// How often to poll pools that are starting.
@@ -23,8 +24,8 @@ const START_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct ListedTool {
     /// The spec from a pool that receives its calls.
     pub(crate) spec: ToolSpec,
-    /// Whether only external processes offer it.
-    pub(crate) offer: bool,
+    /// The kind of that pool.
+    pub(crate) kind: PoolKind,
     /// The nodes that have a worker for it, sorted.
     pub(crate) nodes: Vec<u64>,
 }
@@ -45,6 +46,18 @@ impl Catalog {
         results.filter_map(move |(priority, value)| {
             (Some(priority) == highest_priority).then_some(value)
         })
+    }
+
+    /// The code identities of the external workers that could run a job of the tool.
+    pub(crate) fn external_codes(&self, tool: &str, pool: &str) -> BTreeSet<String> {
+        let mut codes = BTreeSet::new();
+        for load in candidates(self, tool, pool) {
+            codes.extend(match load.node == self.replica.id() {
+                true => self.pools.external_codes(Some(&load.pool), Some(tool)),
+                false => self.peers.external_codes(load.node, &load.pool, tool),
+            });
+        }
+        codes
     }
 
     /// The tool's spec in each eligible pool, or `None` for a wildcard adapter, which accepts any tool name.
@@ -115,11 +128,11 @@ impl Catalog {
             let tool = tools.entry(known.spec.name.clone());
             let tool = tool.or_insert_with(|| ListedTool {
                 spec: copy(known.spec),
-                offer: known.offer,
+                kind: known.kind,
                 nodes: Vec::new(),
             });
-            if tool.offer && !known.offer {
-                (tool.spec, tool.offer) = (copy(known.spec), false);
+            if known.kind > tool.kind {
+                (tool.spec, tool.kind) = (copy(known.spec), known.kind);
             }
             if known.is_served
                 && let Err(index) = tool.nodes.binary_search(&known.node)
@@ -236,7 +249,7 @@ impl Catalog {
 
 /// Whether a pool's workers accept prefetched variables for the tool. It must be atomic, and not from an external process.
 pub(crate) fn supports_prefetch(tool: Provider<'_>) -> bool {
-    !tool.offer && tool.spec.is_some_and(|spec| spec.atomic)
+    !tool.kind.is_external() && tool.spec.is_some_and(|spec| spec.atomic)
 }
 
 /// The rate limit that a pool declares for the tool.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use snakepit_config::parse_pool;
 use snakepit_machine::{
-    Answer, Body, JobRows as _, PoolRow, Principal, PutPool, QUEUE_BYTES_SINCE, ReleasesRow,
-    RowsExt as _, json,
+    Answer, Body, FLEETS_SINCE, JobRows as _, PoolRow, Principal, PutPool, QUEUE_BYTES_SINCE,
+    ReleasesRow, RowsExt as _, json,
 };
 use snakepit_pool::{Control, PoolSettings, Pools, labels};
 use snakepit_proto::cluster;
@@ -18,6 +18,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::Catalog;
+use super::fleets::Fleets;
 use super::job_check::{Baseline, JobChecker};
 use super::releases::Releases;
 use super::schedules::{find_unrunnable, prepare_schedules};
@@ -75,11 +76,18 @@ pub(crate) async fn prepare_settings(
     replica: &Replica,
     pool: &PoolSettings,
 ) -> Result<(), Failure> {
-    if pool.queue_bytes_max > 0 {
-        let context = replica.internal_context(&Principal::default())?;
-        replica
-            .check_supports(&context, "pools with queue_bytes_max", QUEUE_BYTES_SINCE)
-            .await?;
+    for (is_used, feature, version) in [
+        (
+            pool.queue_bytes_max > 0,
+            "pools with queue_bytes_max",
+            QUEUE_BYTES_SINCE,
+        ),
+        (pool.is_fleet(), "pools with served_by", FLEETS_SINCE),
+    ] {
+        if is_used {
+            let context = replica.internal_context(&Principal::default())?;
+            replica.check_supports(&context, feature, version).await?;
+        }
     }
     prepare_schedules(replica, pool).await
 }
@@ -90,6 +98,7 @@ pub(crate) struct ClusterPools {
     pools: Pools,
     catalog: Arc<Catalog>,
     pub(crate) releases: Arc<Releases>,
+    fleets: Arc<Fleets>,
     /// Locked during a requested check, so that requests can't start any number of processes.
     checker: Mutex<JobChecker>,
     /// The position of the last pool change that the running pools reflect.
@@ -102,6 +111,7 @@ impl ClusterPools {
             replica: catalog.replica.clone(),
             pools: catalog.pools.clone(),
             releases: Arc::new(Releases::new(&catalog, jobs.clone())),
+            fleets: Fleets::new(catalog.clone()),
             checker: Mutex::new(JobChecker {
                 catalog: catalog.clone(),
                 jobs,
@@ -111,18 +121,47 @@ impl ClusterPools {
         })
     }
 
-    /// Starts the tasks that apply pool changes, decide rollouts and detect starvation. They run until `stop`.
+    /// Starts the tasks that apply pool changes, decide rollouts, detect starvation and update fleets. They run until `stop`.
     pub(crate) fn start(self: &Arc<Self>, stop: &CancellationToken) {
         tasks::spawn(self.clone().run_pool_updates(stop.clone()));
         let rollouts = self.releases.clone().run_rollouts();
         tasks::spawn_until(stop, rollouts);
         let starvation = sample_starvation(self.replica.clone(), self.pools.clone());
         tasks::spawn_until(stop, starvation);
+        tasks::spawn_until(stop, self.fleets.clone().run());
     }
 
     /// Whether the state has a change that the running pools do not reflect yet.
     pub(crate) fn is_pending(&self) -> bool {
         self.applied.load(Ordering::Acquire) != self.replica.state.head().pools_position
+    }
+
+    /// Waits until the running pools reflect every acknowledged change.
+    pub(crate) async fn catch_up(&self) -> Result<(), Failure> {
+        let context = self.replica.internal_context(&Principal::default())?;
+        self.replica.catch_up_for(&context).await?;
+        while self.is_pending() {
+            if tokio::time::Instant::now() >= context.deadline {
+                return Err(Failure::Unavailable(
+                    "it has not applied a change to the pools yet".into(),
+                ));
+            }
+            tokio::time::sleep(CHECK_INTERVAL_MIN).await;
+        }
+        Ok(())
+    }
+
+    /// Fails for a fleet. A release would disconnect its workers, and make the nodes run its code.
+    pub(crate) async fn check_may_deploy(&self, pool: &str) -> Result<(), Failure> {
+        let rows = self.catalog.pool_rows().await?;
+        let row = rows.iter().find(|row| row.name == pool);
+        match row.and_then(|row| parse_pool(pool, &row.definition_json).ok()) {
+            Some(settings) if settings.is_fleet() => Err(Failure::Refused(format!(
+                "the containers of user {} serve pool {pool}, so it has no releases; hint: update their image, or first run `snakepit pool rm {pool}`",
+                settings.served_by
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Updates the running pools to match the settings and the replicated state. Returns the releases in that state.
@@ -143,6 +182,7 @@ impl ClusterPools {
         };
         let wanted_pools = merge_pool_settings(&settings.pools, rows, labels);
         self.releases.apply(wanted_pools, &releases, place);
+        self.fleets.refresh();
         Ok(releases)
     }
 
@@ -210,6 +250,12 @@ impl ClusterPools {
             let code = (it.adapter.clone(), it.env.get("PYTHONPATH").cloned());
             (code, it.interpreter(), it.cwd.clone(), it.command.clone())
         };
+        if current_release.is_some() && pool.is_fleet() {
+            return Err(Failure::Refused(format!(
+                "pool {0} is deployed, so the nodes run its workers; hint: first run `snakepit pool rm {0}`",
+                pool.name
+            )));
+        }
         if deployed_settings
             .is_some_and(|deployed_settings| code_source(&deployed_settings) != code_source(pool))
         {
@@ -253,6 +299,7 @@ impl ClusterPools {
     /// Checks the open jobs against the code that a pool's next worker would load.
     pub(crate) async fn check_jobs(&self, pool: &str) -> Result<cluster::JobCheck, Failure> {
         let checker = self.checker.lock().await;
+        self.check_may_deploy(pool).await?;
         let settings = self.pools.settings_of(pool).ok_or_else(|| {
             Failure::Invalid(format!(
                 "no pool {pool} runs on this node; hint: see `snakepit pool ls`"
@@ -290,7 +337,7 @@ impl ClusterPools {
 }
 
 /// Removes whitespace and sorts the keys. Also spells out an inferred `concurrency`, because nodes of release 0.3 won't
-/// run the pool without it, and drops an empty `schedules` and a `queue_bytes_max` of 0, which earlier releases reject.
+/// run the pool without it, and drops an empty `schedules` or `served_by` and a `queue_bytes_max` of 0, which earlier releases reject.
 fn normalize(definition: &str, pool: &PoolSettings) -> Result<String, Failure> {
     let mut value = json::read(definition)
         .map_err(|error| Failure::Invalid(format!("the definition is not JSON: {error}")))?;
@@ -300,6 +347,9 @@ fn normalize(definition: &str, pool: &PoolSettings) -> Result<String, Failure> {
     if let Some(settings) = value.as_object_mut() {
         if pool.schedules.is_empty() {
             settings.remove("schedules");
+        }
+        if !pool.is_fleet() {
+            settings.remove("served_by");
         }
         if pool.queue_bytes_max == 0 {
             settings.remove("queue_bytes_max");

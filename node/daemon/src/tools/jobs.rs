@@ -14,7 +14,7 @@ use snakepit_machine::{
     JobRows as _, JobState, PACING_SINCE, PausesRow, Rate, Rejection, RejectionKind,
     WORKFLOWS_SINCE,
 };
-use snakepit_pool::{Affinity, CallError, Load, Provider};
+use snakepit_pool::{Affinity, CallError, Load, PoolKind, Provider};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::capacity::SLOT_SHARES;
 use snakepit_proto::session::{Job, Submit};
@@ -47,9 +47,20 @@ impl Catalog {
         for submit in submits.filter(|submit| submit.pool.is_empty()) {
             let versions = parameters_by_tool.entry(&submit.tool);
             let versions = versions.or_insert_with(|| self.deployed_parameters(&submit.tool));
-            arguments::check(submit, has_session, versions)?;
+            if let Err(failure) = arguments::check(submit, has_session, versions)
+                && !self.is_fleet_updating(&submit.tool)
+            {
+                return Err(failure);
+            }
         }
         Ok(resolved)
+    }
+
+    /// Whether several versions of a fleet have a tool. Nodes may then not know the parameters of each.
+    fn is_fleet_updating(&self, tool: &str) -> bool {
+        let is_fleet = |provider: Provider<'_>| provider.kind == PoolKind::Fleet;
+        self.read_providers(tool, "", is_fleet).any(|is| is)
+            && self.external_codes(tool, "").len() > 1
     }
 
     /// The parameters of each deployed version of a tool. The result is empty if any version accepts arbitrary
@@ -214,14 +225,16 @@ impl Catalog {
         }
     }
 
-    /// Whether some pool has no workers on any reachable node, so that its tools are unknown.
+    /// Whether some pool has no workers on any reachable node, so that its tools are unknown. A fleet's are remembered.
     async fn has_pool_without_workers(&self) -> Result<bool, Failure> {
         let defined_pools = self.pool_rows().await?.into_iter();
         let mut has_workers_by_pool: BTreeMap<_, _> =
             defined_pools.map(|row| (row.name, false)).collect();
         let local_pools = self.pools.readiness().into_iter();
         let local_pools = local_pools.map(|pool| (pool.pool, pool.ready > 0));
-        for (pool, has_workers) in local_pools.chain(self.peers.served_pools()) {
+        let fleets = self.pools.fleet_tools().into_iter();
+        let fleets = fleets.map(|pool| (pool.name, !pool.tools.is_empty()));
+        for (pool, has_workers) in local_pools.chain(fleets).chain(self.peers.served_pools()) {
             *has_workers_by_pool.entry(pool).or_default() |= has_workers;
         }
         Ok(has_workers_by_pool.values().any(|has_workers| !has_workers))
@@ -336,19 +349,22 @@ impl Catalog {
                 .pools
                 .settings_for(tool, &load.pool)
                 .unwrap_or_default();
-            let for_calls = (u64::from(settings.slots_for_calls) as u32).min(load.slots - 1);
+            let for_calls = (settings.reserved_slots() as u32).min(load.slots - 1);
             // Only the leader knows the window and the principal's slots. If either had room, the job would have started.
             let pool = PoolState {
                 is_paused: pauses.covers(load.node),
                 free: load.free.saturating_sub(for_calls) * SLOT_SHARES,
-                limits_backlogs: !load.offer && settings.limits_backlogs(load.slots),
+                limits_backlogs: load.kind != PoolKind::Offer
+                    && settings.limits_backlogs(load.slots),
                 ..PoolState::default()
             };
             let held = Held::all(load.slots.saturating_sub(load.free));
             (load, admit(&state, &pool, held))
         };
         let loads = candidates(self, tool, pool).into_iter();
-        let verdicts = loads.filter(|load| load.slots > 0).map(judge);
+        let verdicts = loads
+            .filter(|load| load.slots > 0 && !load.only_calls)
+            .map(judge);
         Ok(verdicts.min_by_key(|(_, verdict)| verdict.map_err(Reverse)))
     }
 

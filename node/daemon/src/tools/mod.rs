@@ -7,12 +7,14 @@
 //! | `placement` | Picks the node and the worker for a call |
 //! | `jobs` | Checks submits against their tools, and explains why a job isn't starting |
 //! | `cluster_pools` | Runs the pools that the settings and the cluster define |
+//! | `fleets` | Shares and caches the tools of fleets |
 //! | `releases` | Installs deployed code, and decides rollouts |
 //! | `schedules` | Checks a pool's schedules before they take effect |
 //! | `job_check` | Predicts what new code would do to open jobs |
 
 mod catalog;
 mod cluster_pools;
+mod fleets;
 mod job_check;
 mod jobs;
 mod last_worker;

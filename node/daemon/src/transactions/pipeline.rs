@@ -105,7 +105,7 @@ impl Transactions {
         let loads = candidates(&*self.catalog, call.tool(), &call.pool);
         let pool = &loads.first()?.pool;
         let is_usable = |load: &Load| {
-            let has_workers = load.slots > 0 && !load.circuit_open && !load.offer;
+            let has_workers = load.slots > 0 && !load.circuit_open && !load.kind.is_external();
             load.node == self.replica.id() && load.pool == *pool && has_workers
         };
         let may_move = self.catalog.pools.affinity(pool) == Some(Affinity::Hint);

@@ -18,6 +18,7 @@ use crate::child::{Child, ChildStatus};
 use crate::connection::WorkerKey;
 use crate::error::CallError;
 use crate::events;
+use crate::kind::PoolKind;
 use crate::metrics::Meters;
 use crate::problem::Problem;
 use crate::process::zygote::Zygote;
@@ -31,8 +32,7 @@ pub(crate) const STOP_MARGIN: Duration = Duration::from_secs(3);
 
 pub(crate) struct Pool {
     pub(crate) name: String,
-    /// Whether external processes offer the pool's tools. The node starts no workers for it.
-    pub(crate) offer: bool,
+    pub(crate) kind: PoolKind,
     pub(crate) shared: Arc<Shared>,
     pub(crate) meters: Meters,
     state: Mutex<State>,
@@ -68,10 +68,10 @@ pub(crate) struct Admitted {
 
 impl Pool {
     /// A pool without workers, and its watchdog.
-    pub(crate) fn new(settings: PoolSettings, shared: Arc<Shared>, offer: bool) -> Arc<Self> {
+    pub(crate) fn new(settings: PoolSettings, shared: Arc<Shared>, kind: PoolKind) -> Arc<Self> {
         let pool = Arc::new(Self {
             name: settings.name.clone(),
-            offer,
+            kind,
             shared,
             meters: Meters::new(&settings.name),
             children: Mutex::default(),
@@ -243,7 +243,7 @@ impl Pool {
         self.update(|state| state.add_worker(worker, Instant::now()));
         self.workers_changed();
         let size = self.settings().size;
-        let is_complete = !self.offer && self.ready() >= size;
+        let is_complete = !self.kind.is_external() && self.ready() >= size;
         if is_complete && !self.initialized.swap(true, Ordering::Relaxed) {
             events::pool_initialized(&self.name, size, self.created_at.elapsed());
         }
@@ -374,6 +374,9 @@ impl Pool {
     pub(crate) async fn end(&self) {
         for child in self.children.lock().iter() {
             child.stop.cancel();
+        }
+        if self.kind == PoolKind::Fleet {
+            self.drain_workers();
         }
         self.standby.lock().clear();
         let (name, workers) = (&self.name, self.state().workers.len());

@@ -131,7 +131,7 @@ impl State {
 
     /// Whether a worker still runs a cancelled stream, which the node will end after its grace period.
     fn runs_closed_stream(&self) -> bool {
-        let own = self.workers.iter().filter(|worker| !worker.is_external());
+        let own = self.workers.iter().filter(|worker| !worker.is_of_offer());
         own.flat_map(|worker| worker.running.values())
             .any(|held| held.cancelled && held.ticket.call.request.stream)
     }
@@ -213,8 +213,8 @@ impl State {
         if worker.running[&key].cancelled {
             return CancelResult::Ended;
         }
-        // Nobody can end a function in an external process, so its job could wait forever.
-        let may_wait = is_timeout && !worker.is_external();
+        // Nobody can end a function in the process of an offer, so its job could wait forever.
+        let may_wait = is_timeout && !worker.is_of_offer();
         let mut held = worker.running.remove(&key).expect("it was found");
         held.cancelled = true;
         let queued = held.queue_time();

@@ -38,10 +38,10 @@ impl WorkerLag {
 }
 
 impl State {
-    /// External workers share their slots among all nodes, so one node cannot keep any free.
+    /// The workers of an offer share their slots among all nodes, so one node cannot keep any free.
     pub(super) fn limits_backlogs(&self) -> bool {
         let slots: usize = self.ready().map(|worker| worker.slots).sum();
-        self.settings.limits_backlogs(slots as u32) && !self.workers.iter().any(Worker::is_external)
+        self.settings.limits_backlogs(slots as u32) && !self.workers.iter().any(Worker::is_of_offer)
     }
 
     /// None if the pool doesn't limit backlogs.

@@ -88,7 +88,7 @@ impl State {
             let is_alike = |other: &&Ticket| {
                 other.is_job() == is_job && other.call.tool() == ticket.call.tool()
             };
-            if ticket.group_max.is_none() && skipped.iter().any(is_alike) {
+            if !ticket.is_selective() && skipped.iter().any(is_alike) {
                 continue;
             }
             let may_prefetch = if is_job {
@@ -108,7 +108,7 @@ impl State {
                 return None;
             }
             let fits_all = |worker: &Worker| worker.accepts_size(ticket.bytes);
-            if ticket.group_max.is_none() && self.workers.iter().all(fits_all) {
+            if !ticket.is_selective() && self.workers.iter().all(fits_all) {
                 skipped.push(ticket);
             }
         }
@@ -144,7 +144,7 @@ impl State {
     }
 
     /// The index of the best worker: the preferred one if it is free, else the free one with the fewest calls,
-    /// else, for quick tools, the busy one with the fewest calls. Ejected workers don't count, and tainted ones come last. If workers differ, only
+    /// else, for quick tools, the busy one with the fewest calls. Ejected workers don't count, and tainted or silent ones come last. If workers differ, only
     /// those that accept the size of the call count, and only those with its tool, if there are any.
     pub(super) fn choose_worker(
         &self,
@@ -160,7 +160,11 @@ impl State {
         let is_over_limit = ticket.is_job() && !self.has_slot_for_job();
         let candidates = self.workers.iter().enumerate().filter(|(_, worker)| {
             let is_suitable = match ticket.is_job() {
-                true => self.runs_jobs_of(worker, tool) && self.may_join(worker, ticket),
+                true => {
+                    self.runs_jobs_of(worker, tool)
+                        && self.may_join(worker, ticket)
+                        && ticket.accepts_code(&worker.hello.code)
+                }
                 false => !worker.is_quarantine && (!must_offer || worker.offers(tool)),
             };
             is_suitable && worker.accepts_calls() && worker.accepts_size(ticket.bytes)
@@ -170,15 +174,17 @@ impl State {
         let alternatives = alternatives.within_timeout_of(ticket);
         let candidates = candidates.filter(|(_, worker)| !alternatives.eject(worker, now));
         // The quarantine worker is expected to crash.
-        let is_tainted = |worker: &Worker| worker.tainted(now) && !worker.is_quarantine;
-        let avoid_tainted = candidates.clone().any(|(_, worker)| !is_tainted(worker));
-        let candidates = candidates.filter(|(_, worker)| !(avoid_tainted && is_tainted(worker)));
+        let is_last_resort =
+            |worker: &Worker| (worker.tainted(now) && !worker.is_quarantine) || worker.is_silent();
+        let has_better = candidates.clone().any(|(_, it)| !is_last_resort(it));
+        let candidates = candidates.filter(|(_, it)| !(has_better && is_last_resort(it)));
         let free = candidates
             .clone()
             .filter(|(_, worker)| !is_over_limit && worker.free_for(tool) > 0)
             .min_by_key(|(_, worker)| {
                 let is_second_choice = (!worker.is_quarantine, worker.id != *preferred);
                 (
+                    worker.is_busy_elsewhere(),
                     is_second_choice,
                     worker.all.stalled_since(),
                     worker.running.len(),
@@ -212,6 +218,7 @@ impl State {
     pub(super) fn assign(&mut self, index: usize, key: CallKey, mut ticket: Ticket, now: Instant) {
         let quick = self.is_quick(&ticket);
         self.jobs_are_starved &= !ticket.is_job();
+        self.effects.granted.extend(ticket.on_assigned.take());
         if let ResultSender::Slot(granted) = &mut ticket.reply {
             self.effects.granted.extend(granted.take());
         } else {
@@ -304,7 +311,7 @@ impl State {
     pub(crate) fn movable(&self) -> impl Iterator<Item = (CallKey, &str)> {
         self.waiting
             .iter()
-            .filter(|(_, ticket)| ticket.call.may_move && !ticket.is_stream())
+            .filter(|(_, it)| it.call.may_move && (!it.is_stream() || it.on_assigned.is_some()))
             .map(|(key, ticket)| (*key, ticket.call.tool()))
     }
 

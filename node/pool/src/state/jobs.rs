@@ -62,19 +62,24 @@ impl Tool {
 }
 
 impl State {
+    /// The ready workers whose slots count for the jobs of this node.
+    pub(super) fn job_workers(&self) -> impl Iterator<Item = &Worker> {
+        self.regular().filter(|worker| worker.wants_jobs())
+    }
+
     /// Number of slots that jobs may use. A single slot is shared.
     fn job_slots(&self) -> usize {
         if self.draining {
             return 0;
         }
-        let slots: usize = self.ready().map(|worker| worker.slots).sum();
-        let left = slots.saturating_sub(u64::from(self.settings.slots_for_calls) as usize);
+        let slots: usize = self.job_workers().map(|worker| worker.slots).sum();
+        let left = slots.saturating_sub(self.settings.reserved_slots() as usize);
         left.max(slots.min(1))
     }
 
     /// Whether jobs may take another slot. Those of workers that are being replaced do not count.
     pub(super) fn has_slot_for_job(&self) -> bool {
-        let workers = self.workers.iter().filter(|worker| worker.is_ready());
+        let workers = self.workers.iter().filter(|worker| worker.wants_jobs());
         let used = workers.map(|worker| worker.jobs.min(worker.slots));
         used.sum::<usize>() < self.job_slots()
     }
@@ -87,7 +92,10 @@ impl State {
 
     /// Whether a worker may start jobs of a tool. An outdated version would fail them for their arguments.
     pub(super) fn runs_jobs_of(&self, worker: &Worker, tool: &str) -> bool {
-        worker.offers(tool) && !worker.outdated_tools.contains(tool) && self.takes_jobs(worker)
+        worker.wants_jobs()
+            && worker.offers(tool)
+            && !worker.outdated_tools.contains(tool)
+            && self.takes_jobs(worker)
     }
 
     /// Number of slots for which the node should take jobs. Slots that long calls hold do not count, so that idle nodes get
@@ -101,7 +109,7 @@ impl State {
                 .slots
                 .saturating_sub(worker.running.len() - worker.jobs),
         };
-        self.job_slots().min(self.ready().map(offered).sum())
+        self.job_slots().min(self.job_workers().map(offered).sum())
     }
 
     /// The tools whose jobs could start soon, sorted, each with its `running_max`.
@@ -138,7 +146,7 @@ impl State {
     fn shares_of(&self, ticket: &Ticket) -> u32 {
         let may_prefetch = ticket.job().is_some_and(|job| job.terms.allow_prefetch());
         let tool = self.tools.get(ticket.call.tool());
-        let tool = tool.filter(|_| may_prefetch && ticket.group_max.is_none());
+        let tool = tool.filter(|_| may_prefetch && !ticket.is_selective());
         tool.map_or(SLOT_SHARES, Tool::shares)
     }
 
@@ -152,7 +160,7 @@ impl State {
         for worker in self
             .workers
             .iter()
-            .filter(|it| it.is_ready() && it.jobs > 0)
+            .filter(|it| it.wants_jobs() && it.jobs > 0)
         {
             for held in worker.running.values().filter(|held| held.ticket.is_job()) {
                 let shares = match held.ticket.is_reservation() {
@@ -184,7 +192,7 @@ impl State {
     pub(crate) fn has_free_job_slot(&self, now: Instant) -> bool {
         self.waiting.is_empty()
             && self
-                .ready()
+                .job_workers()
                 .any(|worker| worker.running.len() < worker.slots)
             && self.job_capacity(now).is_some()
     }

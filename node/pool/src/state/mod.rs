@@ -16,17 +16,20 @@
 //! | `quarantine` | Finds the job that keeps crashing a shared worker |
 //! | `circuit` | The circuit breakers of calls |
 //! | `outliers` | Keeps work away from a worker in which a tool keeps raising |
+//! | `external` | The health, the versions and the tools of workers that the node does not start |
 //! | `workers`, `results` | Workers join and leave, and send messages |
 
 mod admission;
 mod backlogs;
 pub(crate) mod circuit;
 mod dispatch;
+mod external;
 mod jobs;
 #[cfg(any(test, feature = "model"))]
 pub(crate) mod model;
 mod outliers;
 mod overload;
+mod pulse;
 mod quarantine;
 mod results;
 mod slot_waits;
@@ -48,6 +51,7 @@ use self::circuit::{Circuit, Circuits};
 use self::jobs::Credit;
 use self::quarantine::Quarantine;
 use self::starvation::Starvation;
+pub use self::ticket::issuer_of_token;
 pub(crate) use self::ticket::{ResultSender, Ticket, split_token};
 pub(crate) use self::worker::{ToolSet, Worker};
 use crate::call::{CallContext, CallOutcome, CallResult, Elsewhere};
@@ -130,6 +134,10 @@ pub(crate) struct State {
     chains: VecDeque<(u64, WorkerKey)>,
     /// Whether a worker has ever been ready, so that the pool's tools are known.
     pub(crate) started: bool,
+    /// For a fleet: the cluster's time when a worker on any node last had these tools.
+    pub(crate) tools_ms: u64,
+    /// Whether the node claims no jobs now, which external workers should know.
+    pub(crate) starts_no_jobs: bool,
     /// Why new workers are unlikely to start soon.
     start_failure: Option<String>,
     /// Whether some workers cannot run some calls, for example while new code or settings are rolled out.

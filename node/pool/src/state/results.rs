@@ -11,6 +11,7 @@ use crate::call::{CallContext, CallOutcome, CallResult};
 use crate::connection::WorkerKey;
 use crate::error::CallError;
 use crate::reasons::RetireReason;
+use crate::state::pulse::Pulse;
 use crate::state::workers::lost;
 use crate::state::{CallKey, NEWEST_WEIGHT, ResultSender, State, Ticket, Worker};
 
@@ -162,6 +163,7 @@ impl State {
         now: Instant,
     ) -> bool {
         let settings = self.settings.clone();
+        let starts_no_jobs = self.starts_no_jobs || self.draining;
         let Some(worker) = self.worker_mut(key) else {
             return false;
         };
@@ -179,8 +181,16 @@ impl State {
         if worker.is_too_old(settings.recycle_age_ms, now) {
             worker.connection.retire(RetireReason::Age);
         }
-        let number = beat.number;
-        self.send(key, Message::HeartbeatAck(HeartbeatAck { number }));
+        let is_external = worker.is_external();
+        if is_external {
+            worker.pulse = Some(Pulse::of(beat));
+            self.dispatch_waiting(now);
+        }
+        let ack = HeartbeatAck {
+            number: beat.number,
+            starts_no_jobs: is_external && starts_no_jobs,
+        };
+        self.send(key, Message::HeartbeatAck(ack));
         is_first && is_large
     }
 
@@ -218,7 +228,10 @@ impl State {
             workers.find_map(|worker| Some((worker, worker.running.get(&key)?)))?;
         // Compare the whole secret, so that the time reveals no matching prefix.
         let is_valid = running.ticket.secret ^ secret == 0 && !running.cancelled;
-        is_valid.then(|| running.ticket.context(|tool| worker.label(tool)))
+        is_valid.then(|| CallContext {
+            served_by: self.settings.served_by.clone(),
+            ..running.ticket.context(|tool| worker.label(tool))
+        })
     }
 
     /// The call to which a token belongs, if it was cancelled but still runs.
@@ -230,11 +243,9 @@ impl State {
         })
     }
 
-    /// The workers that have sent no heartbeat for too long, and how long.
-    ///
-    /// If this check comes late, the whole process stood still, and heartbeats may wait in the sockets. Then each worker
-    /// gets the full time again.
-    pub(crate) fn silent_workers(&mut self, now: Instant) -> Vec<(&Worker, Duration)> {
+    /// Begin a check of the heartbeats. If it comes late, the whole process stood still, and heartbeats may wait in the
+    /// sockets. Then each worker gets the full time again.
+    pub(super) fn excuse_own_pause(&mut self, now: Instant) {
         let previous = self.heartbeats_checked_at.replace(now);
         let interval = previous.map_or(Duration::ZERO, |previous| now - previous);
         if interval > 2 * self.settings.heartbeat_interval() {
@@ -242,6 +253,11 @@ impl State {
                 worker.last_message = now;
             }
         }
+    }
+
+    /// The workers that have sent no heartbeat for too long, and how long.
+    pub(crate) fn silent_workers(&mut self, now: Instant) -> Vec<(&Worker, Duration)> {
+        self.excuse_own_pause(now);
         let silence = |worker: &Worker| now.saturating_duration_since(worker.last_message);
         let workers = self.workers.iter().filter(|worker| !worker.reconnecting);
         let mut workers: Vec<_> = workers.map(|worker| (worker, silence(worker))).collect();

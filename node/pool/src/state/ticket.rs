@@ -87,6 +87,8 @@ pub(crate) struct Ticket {
     /// The secret part of the call's token.
     pub(super) secret: u128,
     pub(crate) reply: ResultSender,
+    /// Notified when it first gets a worker. Until then, even a stream can move to another node.
+    pub(crate) on_assigned: Option<oneshot::Sender<()>>,
 }
 
 impl Ticket {
@@ -114,6 +116,7 @@ impl Ticket {
             begun: false,
             secret: rand::random(),
             reply,
+            on_assigned: None,
         }
     }
 
@@ -123,7 +126,7 @@ impl Ticket {
         self.queue_deadline.min(recall_at)
     }
 
-    /// The latest time at which a job is recalled if its worker has not started it. An external process, for example, shares its slots among
+    /// The latest time at which a job is recalled if its worker has not started it. An offer's process, for example, shares its slots among
     /// all nodes, and the wait must not use up the job's timeout.
     pub(super) fn recall_at(&self) -> Option<Instant> {
         let timeout = self.job().filter(|_| !self.begun)?.terms.timeout;
@@ -132,6 +135,17 @@ impl Ticket {
 
     pub(super) fn job(&self) -> Option<&JobAttempt> {
         self.call.job.as_deref()
+    }
+
+    /// Whether only some of the workers that have its tool may run it.
+    pub(super) fn is_selective(&self) -> bool {
+        self.group_max.is_some() || self.job().is_some_and(|job| !job.codes.is_empty())
+    }
+
+    /// Whether a worker with this code identity may run it.
+    pub(super) fn accepts_code(&self, code: &String) -> bool {
+        self.job()
+            .is_none_or(|job| job.codes.is_empty() || job.codes.contains(code))
     }
 
     pub(super) fn is_job(&self) -> bool {
@@ -189,6 +203,7 @@ impl Ticket {
             session_id: self.call.session_id().to_owned(),
             principal: self.call.principal.clone(),
             reads: self.call.reads.clone(),
+            served_by: String::new(),
         }
     }
 
@@ -236,8 +251,15 @@ pub(super) fn token(key: CallKey, secret: u128) -> String {
     format!("{key:016x}{secret:032x}")
 }
 
+/// A call's token without the id of the node that issued it, and that id. None if the token names no node.
+pub fn issuer_of_token(token: &str) -> Option<(&str, u64)> {
+    let (local, node) = token.split_once('@')?;
+    Some((local, node.parse().ok()?))
+}
+
 /// The key and secret of a token. None if it is malformed.
 pub(crate) fn split_token(token: &str) -> Option<(CallKey, u128)> {
+    let token = issuer_of_token(token).map_or(token, |(local, _)| local);
     if token.len() != 48 || !token.is_ascii() {
         return None;
     }

@@ -14,6 +14,7 @@ use snakepit_proto::worker::{Calls, Cancel, Hello};
 use crate::call::DueValues;
 use crate::connection::{Connection, WorkerKey};
 use crate::reasons::{KillReason, RetireReason};
+use crate::state::pulse::Pulse;
 use crate::state::{CallKey, STALL, Ticket};
 
 /// Maximum number and total size of the calls in one message.
@@ -192,7 +193,9 @@ pub(crate) struct Worker {
     pub(crate) last_message: Instant,
     /// Whether a stuck call blocked its event loop at its last heartbeat. Such a heartbeat does not count.
     pub(crate) is_frozen: bool,
-    connected_at: Instant,
+    /// None for the node's own workers, and until the first heartbeat.
+    pub(super) pulse: Option<Pulse>,
+    pub(crate) connected_at: Instant,
     /// Increases the maximum age, so that workers that started together are not replaced together.
     age_factor: f64,
     pub(crate) calls: u64,
@@ -262,6 +265,7 @@ impl Worker {
             telemetry_enabled: false,
             last_message: now,
             is_frozen: false,
+            pulse: None,
             connected_at: now,
             age_factor: 1.0 + 0.1 * rand::random::<f64>(),
             calls: 0,
@@ -283,13 +287,13 @@ impl Worker {
         self.connection.key
     }
 
-    /// Whether the node did not start the process. Such a process is never killed.
-    pub(super) fn is_external(&self) -> bool {
-        !self.hello.offer.is_empty()
-    }
-
     pub(super) fn is_ready(&self) -> bool {
         !self.draining && !self.reconnecting
+    }
+
+    /// Whether this node may send it jobs. They can wait, so even the last worker gets none while it is silent.
+    pub(super) fn wants_jobs(&self) -> bool {
+        self.is_ready() && !self.is_secondary() && !self.is_silent()
     }
 
     /// Whether the worker may get new calls.

@@ -70,23 +70,36 @@ impl State {
         if let Some(equal) = sets.find(|tools| tools.specs == worker.tools.specs) {
             worker.tools = equal.clone();
         }
-        // All workers of a pool run the same adapter, and the newest worker has its latest version.
-        self.set_tools(&worker.tools);
-        for (_, tool) in self
-            .tools
-            .iter_mut()
-            .filter(|(name, _)| worker.is_single_thread(name))
-        {
-            tool.slots_per_thread = worker.slots;
-        }
         self.workers.push(worker);
+        self.adopt_tools(self.workers.len() - 1);
         self.compare_workers();
         self.dispatch_waiting(now);
     }
 
-    fn set_tools(&mut self, tools: &ToolSet) {
+    /// Take the pool's tools from its newest worker, which has their latest version. A fleet's versions overlap for long, so
+    /// it also keeps the tools that only older workers have.
+    fn adopt_tools(&mut self, newest: usize) {
+        let mut sets: Vec<Arc<ToolSet>> = Vec::new();
+        if self.settings.is_fleet() {
+            let mut workers = Vec::from_iter(&self.workers);
+            workers.sort_by_key(|worker| worker.key());
+            sets.extend(workers.into_iter().map(|worker| worker.tools.clone()));
+            sets.dedup_by(|one, other| Arc::ptr_eq(one, other));
+        }
+        sets.push(self.workers[newest].tools.clone());
+        self.set_tools(sets.iter().flat_map(|set| &set.specs));
+        let worker = &self.workers[newest];
+        for (name, tool) in &mut self.tools {
+            if worker.is_single_thread(name) {
+                tool.slots_per_thread = worker.slots;
+            }
+        }
+    }
+
+    /// A later spec replaces an earlier one with the same name.
+    pub(super) fn set_tools<'a>(&mut self, specs: impl Iterator<Item = &'a ToolSpec>) {
         let previous = std::mem::take(&mut self.tools);
-        for spec in &tools.specs {
+        for spec in specs {
             let previous = previous.get(&spec.name);
             let tool = Tool {
                 spec: spec.clone(),
@@ -168,11 +181,9 @@ impl State {
         };
         let mut worker = self.workers.swap_remove(index);
         // No successor replaces an external process, so its tools and their marks must leave with it.
-        let newest = self.workers.iter().max_by_key(|worker| worker.key());
-        if worker.is_external()
-            && let Some(tools) = newest.map(|newest| newest.tools.clone())
-        {
-            self.set_tools(&tools);
+        let newest = (0..self.workers.len()).max_by_key(|index| self.workers[*index].key());
+        if let Some(newest) = newest.filter(|_| worker.is_external()) {
+            self.adopt_tools(newest);
         }
         self.compare_workers();
         self.refuse_bound_calls(&worker.id);

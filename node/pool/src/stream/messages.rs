@@ -1,11 +1,11 @@
-//! Reads the messages of a worker or of an external process that offers tools.
+//! Reads the messages of a worker.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt as _};
 use snakepit_proto::worker::from_worker::Message;
-use snakepit_proto::worker::{FromWorker, Goodbye, Hello};
+use snakepit_proto::worker::{Draining, FromWorker, Goodbye, Hello};
 use tonic::Status;
 
 use crate::connection::Connection;
@@ -76,6 +76,10 @@ pub(crate) async fn read_messages(
                     );
                 }
             }
+            Some(Message::Draining(Draining {})) if pool.kind.is_external() => {
+                pool.update(|state| state.drain_and_recall(worker, now));
+                pool.workers_changed();
+            }
             Some(Message::Goodbye(Goodbye {})) => {
                 connection.set_drained();
                 break;
@@ -86,12 +90,12 @@ pub(crate) async fn read_messages(
                 let increase = pool.state().record_dropped_events(worker, dropped);
                 events::dropped_by_worker(increase);
             }
-            Some(Message::Hello(_)) | None => {
+            Some(Message::Hello(_) | Message::Draining(_)) | None => {
                 tracing::warn!(pool = pool.name, "a worker sent an unknown message");
             }
         }
     }
-    if pool.offer || connection.drained() {
+    if pool.kind.is_external() || connection.drained() {
         pool.remove_worker(worker, connection.drained(), "disconnected during the call");
     } else {
         pool.update(|state| state.suspend_worker(&connection, Instant::now()));

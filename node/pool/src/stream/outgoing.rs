@@ -7,12 +7,15 @@ use std::time::Instant;
 
 use futures_util::Stream;
 use snakepit_proto::worker::to_worker::Message;
-use snakepit_proto::worker::{ToWorker, Welcome};
+use snakepit_proto::worker::{Calls, ToWorker, Welcome};
 use tonic::Status;
 
 use crate::call::add_values;
 use crate::connection::Connection;
 use crate::pool::Pool;
+
+/// The additions to the protocol that this node supports; see `Welcome.revision`.
+const REVISION: u32 = 1;
 
 /// The stream of messages to a worker. Each message contains all calls that wait when it is created. While one
 /// message is written, more calls accumulate for the next one, so no timer is needed.
@@ -35,6 +38,8 @@ impl Outgoing {
             heartbeat_interval_ms: u32::try_from(interval_ms).unwrap_or(u32::MAX),
             chunk_credits: settings.chunk_credits,
             message_bytes_max: settings.message_bytes_max as u64,
+            revision: REVISION,
+            ..Welcome::default()
         };
         Self {
             pool,
@@ -42,6 +47,17 @@ impl Outgoing {
             welcome: Some(welcome),
             yielded: false,
         }
+    }
+
+    /// Tell the worker of a fleet about its pool's settings.
+    pub(crate) fn for_fleet(mut self, different_settings: Vec<String>) -> Self {
+        let settings = &self.connection.settings;
+        if let Some(welcome) = &mut self.welcome {
+            welcome.different_settings = different_settings;
+            welcome.drain_timeout_ms = settings.drain_timeout_ms.into();
+            welcome.cancel_grace_ms = settings.cancel_grace_ms.into();
+        }
+        self
     }
 }
 
@@ -78,8 +94,18 @@ impl Stream for Outgoing {
         };
         if let Message::Calls(calls) = &mut message {
             add_values(calls, due, self.connection.settings.call_bytes_max());
+            if self.pool.kind.is_external() {
+                add_issuer(calls, self.pool.shared.node_id);
+            }
         }
         self.pool.meters.messages_out.increment(1);
         to_worker(message)
+    }
+}
+
+/// Add this node's id to the tokens of calls. An external worker's requests may reach any node, which relays them here.
+fn add_issuer(calls: &mut Calls, node: u64) {
+    for call in &mut calls.calls {
+        call.call_token = format!("{}@{node}", call.call_token);
     }
 }

@@ -20,8 +20,10 @@ impl Pool {
                 state.dispatch_waiting(now);
                 state.recall_from_stalled(now)
             });
-            if !self.offer {
-                // The node does not manage external processes. Keep-alive closes their dead connections.
+            if self.kind.is_external() {
+                // Keep-alive closes dead connections, but much later.
+                self.update(|state| state.mark_silent(Instant::now()));
+            } else {
                 self.kill_silent();
                 let size = self.settings().size;
                 if self.children.lock().len() > size {

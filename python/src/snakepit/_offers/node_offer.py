@@ -5,19 +5,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 import random
+import socket
+import uuid
 from dataclasses import dataclass
 from typing import Final
 
 from snakepit._offers import process_hooks
 from snakepit._offers.grpc_stream import GrpcStream
+from snakepit._offers.job_source import Candidate, JobSource
 from snakepit._proto.worker_v1_pb2 import Welcome
 from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
 from snakepit._transport._methods import PRINCIPAL
 from snakepit.errors import Refused, SnakepitError, Unavailable
 from snakepit.worker._calls._callbacks import Callbacks
 from snakepit.worker._calls._telemetry import Telemetry
-from snakepit.worker._connection._connection import Connection
+from snakepit.worker._connection._connection import EXTERNAL_SINCE, Connection, begin_drain
 from snakepit.worker._connection._hello import hello
 from snakepit.worker._execution._instances import Instances
 from snakepit.worker._host import Host
@@ -31,7 +35,7 @@ DELAY_MIN_S: Final = 0.1
 DELAY_MAX_S: Final = 5.0
 # A later attempt can succeed after a permanent refusal, for example if another pool has given up the name.
 _DELAY_REFUSED_S: Final = 30.0
-_CREDITS_PER_SLOT: Final = 2
+CREDITS_PER_SLOT: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +51,8 @@ class OfferSettings:
     tls: Tls | None
     shared_slots: SharedSlots
     tools: ToolLoop
+    # None if there is only one stream.
+    job_source: JobSource | None
 
 
 class Offer:
@@ -87,22 +93,32 @@ class Offer:
         settings = self._settings
         metadata = ((PRINCIPAL, settings.principal),) if settings.principal else ()
         stream = GrpcStream(self.target, MESSAGE_BYTES_MAX, settings.tls, metadata=metadata)
-        connection = Connection(stream)
+        source = settings.job_source
+        candidate = Candidate(source) if source else None
+        connection = Connection(stream, candidate)
         try:
-            credits = _CREDITS_PER_SLOT * settings.slots
+            credits = CREDITS_PER_SLOT * settings.slots
             message = hello(settings.host, slots=settings.slots, credits=credits)
             message.offer, message.worker_id = settings.name, settings.worker_id
             message.adapter = settings.host.name
+            message.is_secondary = source is not None
             welcome = await connection.handshake(message)
+            # An older node sends jobs in any case, and wouldn't say when it has stopped.
+            if source and candidate and welcome.revision >= EXTERNAL_SINCE:
+                source.add(candidate, connection.send_heartbeat)
             self.node_id = welcome.node_id
             logger.info("%s: node %d accepted the tools of %s", self.target, welcome.node_id, settings.name)
             self._record_attempt(None)
-            await self._transfer(connection, welcome, credits)
+            await self._transfer(connection, welcome, credits, candidate)
         finally:
             self.node_id = 0
+            if source and candidate:
+                source.remove(candidate)
             await connection.close()
 
-    async def _transfer(self, connection: Connection, welcome: Welcome, credits: int) -> None:
+    async def _transfer(
+        self, connection: Connection, welcome: Welcome, credits: int, candidate: Candidate | None
+    ) -> None:
         """Use one stream. Its calls end with it, because no other stream can answer them."""
         settings = self._settings
         telemetry = Telemetry()
@@ -114,15 +130,15 @@ class Offer:
             credits=credits,
             shared_slots=settings.shared_slots,
         )
+        if candidate is not None:
+            candidate.dispatcher = dispatcher
         outbox = dispatcher.outbox
-        bytes_max = MESSAGE_BYTES_MAX
-        if 0 < welcome.message_bytes_max < bytes_max:
-            bytes_max = welcome.message_bytes_max
+        bytes_max = message_limit(welcome)
         callbacks = Callbacks(self.target, bytes_max, settings.tls)
         runner = Runner(settings.instances, callbacks, outbox, settings.tools, bytes_max, telemetry=telemetry)
         outbox.limit_messages(bytes_max)
         dispatcher.start(runner, chunk_credits=welcome.chunk_credits)
-        draining = asyncio.create_task(self._drain_on_stop(dispatcher), name="drain")
+        draining = asyncio.create_task(self._drain_on_stop(welcome, dispatcher), name="drain")
         process_hooks.add(telemetry)
         try:
             if not await connection.serve(welcome, dispatcher, outbox, telemetry):
@@ -133,10 +149,20 @@ class Offer:
             dispatcher.close()
             callbacks.close()
 
-    async def _drain_on_stop(self, dispatcher: Dispatcher) -> None:
+    async def _drain_on_stop(self, welcome: Welcome, dispatcher: Dispatcher) -> None:
         await self._stopping.wait()
-        dispatcher.drain()
+        begin_drain(welcome, dispatcher)
 
     def _record_attempt(self, error: SnakepitError | None) -> None:
         self.error = error
         self.tried.set()
+
+
+def message_limit(welcome: Welcome) -> int:
+    """The size of the largest message that both sides accept."""
+    return min(welcome.message_bytes_max or MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX)
+
+
+def new_worker_id() -> str:
+    """An id that names this machine or pod, and this process."""
+    return f"{socket.gethostname()[:64]}-{os.getpid()}-{uuid.uuid4().hex[:8]}"

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import socket
 import threading
-import uuid
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Final
 
 from snakepit._offers import process_hooks
-from snakepit._offers.node_offer import Offer, OfferSettings, logger
+from snakepit._offers.job_source import JobSource
+from snakepit._offers.node_offer import Offer, OfferSettings, logger, new_worker_id
 from snakepit._transport._base_endpoints import NO_ENDPOINTS
 from snakepit._transport._channels import Tls
 from snakepit._transport._status import is_untrusted
@@ -48,18 +46,20 @@ class Offers:
         if not 1 <= slots <= SLOTS_MAX:
             raise Invalid(f"slots is {slots}; it must be an integer from 1 to {SLOTS_MAX}")
         self._tools = ToolLoop(slots=slots)
+        self._targets = tuple(dict.fromkeys(targets))
+        shared_slots = SharedSlots(slots)
         self._settings = OfferSettings(
             name=name,
-            worker_id=f"{socket.gethostname()[:64]}-{os.getpid()}-{uuid.uuid4().hex[:8]}",
+            worker_id=new_worker_id(),
             host=host,
             instances=Instances(host, self._tools),
             slots=slots,
             principal=principal,
             tls=tls,
-            shared_slots=SharedSlots(slots),
+            shared_slots=shared_slots,
             tools=self._tools,
+            job_source=JobSource(shared_slots) if len(self._targets) > 1 else None,
         )
-        self._targets = tuple(dict.fromkeys(targets))
         self._offers: list[Offer] = []
         self._tasks: list[asyncio.Task[None]] = []
         self._is_installed = False

@@ -186,7 +186,7 @@ def serve(
 
     The service opens a stream to each endpoint. Those nodes call the tools directly, and other nodes forward
     their calls through them. If a stream breaks, its calls are cancelled and it reconnects with backoff,
-    without affecting the other streams.
+    without affecting the other streams. Jobs come from one of these nodes at a time.
 
     A new service replaces any service in this process that has the same `name` and shares an endpoint, so you
     can rerun a notebook cell. Running calls continue.

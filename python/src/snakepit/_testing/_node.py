@@ -49,7 +49,7 @@ class Node:
     def __init__(self, pool: Pool, principal: str) -> None:
         self.pool = pool
         # Whether framework integrations in a job use the job's connection.
-        self.is_own_worker = pool.project is not None
+        self.is_own_worker = self.has_all_sessions = pool.project is not None
         self._memory = Memory()
         self._keys = CallKeys()
         self._principal = principal

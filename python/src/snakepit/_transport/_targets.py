@@ -30,6 +30,18 @@ _BYTE_ORDER_MARK: Final = "\ufeff"
 _QUOTES: Final = tuple("\"'`\u201c\u201d\u2018\u2019")
 
 
+class _Worker:
+    """In a fleet's worker, the value of SNAKEPIT_ENDPOINTS with which it has found its cluster."""
+
+    endpoints: str | None = None
+
+
+def find_own_cluster() -> tuple[list[str], Tls | None]:
+    """`find_cluster` for a fleet's worker, whose tools then default to the same cluster."""
+    _Worker.endpoints = os.environ.get("SNAKEPIT_ENDPOINTS", "")
+    return find_cluster("")
+
+
 def find_cluster(endpoints: str | Sequence[str]) -> tuple[list[str], Tls | None]:
     """The addresses of nodes, as host:port or unix:path, and how to encrypt connections to them.
 
@@ -51,7 +63,9 @@ def find_cluster(endpoints: str | Sequence[str]) -> tuple[list[str], Tls | None]
 
 
 def is_named(endpoints: str | Sequence[str]) -> bool:
-    """Whether the user has chosen a cluster, so that `find_cluster` does not fall back to the local one."""
+    """Whether the user has chosen a cluster, which may be another one than that of this worker."""
+    if not endpoints and os.environ.get("SNAKEPIT_ENDPOINTS", "") == _Worker.endpoints:
+        return False
     has_login = os.path.exists(os.path.expanduser(_LOGIN))
     return bool(endpoints or os.environ.get("SNAKEPIT_ENDPOINTS")) or has_login
 

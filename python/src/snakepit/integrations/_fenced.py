@@ -67,7 +67,12 @@ class _Transport:
         call = cast("Invocation | None", current.get())
         # A task that the job has left running in the background is not part of the attempt.
         job = None if call is None or call.has_finished else call.job
-        if call is None or job is None or job.node_version < PACING_SINCE or not call.callbacks.is_own_worker:
+        if (
+            call is None
+            or job is None
+            or job.node_version < PACING_SINCE
+            or not call.callbacks.has_all_sessions
+        ):
             return self._outside.unary(method, request, timeout_s=timeout_s)
         session = call.callbacks.async_session(call) if self._is_async else call.callbacks.session(call)
         method = replace(method, metadata=(*method.metadata, _ALL_SESSIONS))

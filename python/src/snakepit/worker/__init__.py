@@ -17,5 +17,5 @@ These are its layers. Each may import only those below it, and a test enforces t
 - `_runtime` has the settings, threads, event loops and log.
 
 Released nodes import `_worker` and `_host.load`, and look for `_runner.py` in crash reports, so those three
-must keep their paths. `snakepit._offers` and `snakepit._testing` reuse the layers below `_worker`.
+must keep their paths. `snakepit._offers`, `snakepit._fleet` and `snakepit._testing` reuse these layers.
 """

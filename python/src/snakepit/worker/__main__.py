@@ -20,8 +20,15 @@ EXIT_WRONG: Final = 2
 
 
 def main() -> NoReturn:
-    """Run this process as a worker, or with ``--zygote`` as the process from which workers are forked."""
+    """Run this process as a worker, or with ``--zygote`` as the process from which workers are forked.
+
+    With ``--project``, it is a fleet's worker, which no node has started.
+    """
     try:
+        if _is_for_fleet(sys.argv[1:]):
+            from snakepit._fleet import command
+
+            command.run(sys.argv[1:])
         if "--zygote" in sys.argv[1:]:
             from snakepit.worker._process import _zygote
 
@@ -37,6 +44,13 @@ def main() -> NoReturn:
         # A package that the runtime needs is missing, or too old for the generated code.
         _failure.report(error)
         sys.exit(EXIT_WRONG)
+
+
+def _is_for_fleet(arguments: list[str]) -> bool:
+    # A pool's own `command` may have any arguments.
+    names = {argument.partition("=")[0] for argument in arguments}
+    is_from_node = "SNAKEPIT_WORKER_ID" in os.environ or "--zygote" in names
+    return not is_from_node and not names.isdisjoint(("--project", "--health-port", "--help", "-h"))
 
 
 if __name__ == "__main__":

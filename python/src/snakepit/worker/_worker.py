@@ -6,7 +6,7 @@ import asyncio
 import gc
 import time
 from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from snakepit import _threads
 from snakepit import telemetry as events
@@ -23,7 +23,7 @@ from snakepit.worker._runner import Runner
 from snakepit.worker._runtime import _failure, _life
 from snakepit.worker._runtime._main_thread import MainThread, restore_current_loop
 from snakepit.worker._runtime._output import logger
-from snakepit.worker._runtime._settings import Settings
+from snakepit.worker._runtime._settings import Settings, ToolSettings
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._scheduling._dispatcher import Dispatcher
 from snakepit.worker._wire._frames import FrameStream
@@ -40,6 +40,21 @@ def run(settings: Settings) -> int:
     The adapter is imported on this thread, the process's main thread. With one slot, it also runs here. The
     connection has an event loop on its own thread. Raises the adapter's exceptions from loading.
     """
+    host, main = load(settings)
+    return serve(Worker(settings, host, main), main)
+
+
+class Serving(Protocol):
+    """The connection side of a worker."""
+
+    is_serving: bool
+
+    async def run(self) -> int:
+        """Serve, and return the exit code."""
+
+
+def load(settings: ToolSettings) -> tuple[_host.Host, MainThread]:
+    """Import the adapter. This must be the main thread."""
     restore_current_loop()
     host = _host.load(
         settings.adapter,
@@ -51,11 +66,23 @@ def run(settings: Settings) -> int:
     runs_loop = settings.concurrency == "asyncio" or (settings.slots == 1 and host.is_async)
     main = MainThread(runs_loop=runs_loop, slots=settings.slots)
     _children.watch()
-    _threads.start("connection", _connect, Worker(settings, host, main), main)
+    return host, main
+
+
+def serve(worker: Serving, main: MainThread) -> int:
+    """Run the connection on its own thread, and lend the main thread to the tools. Returns the exit code."""
+    _threads.start("connection", _connect, worker, main)
     return main.run()
 
 
-def _connect(worker: Worker, main: MainThread) -> None:
+def new_tool_loop(settings: ToolSettings, main: MainThread) -> ToolLoop:
+    """The loop of async tools, which uses the main thread unless calls run on several threads."""
+    one_slot = settings.slots == 1
+    loop_thread = main if one_slot or settings.concurrency == "asyncio" else None
+    return ToolLoop(loop_thread, slots=settings.slots, is_exclusive=one_slot)
+
+
+def _connect(worker: Serving, main: MainThread) -> None:
     """Run the connection's thread."""
     try:
         code = _run(worker.run())
@@ -96,7 +123,7 @@ class Worker:
     async def run(self) -> int:
         """Initialise the adapter, connect to the node and serve until drained. Returns the exit code."""
         await self._prepare()
-        asyncio.get_running_loop().set_exception_handler(_on_loop_error)
+        asyncio.get_running_loop().set_exception_handler(on_loop_error)
         # Loaded objects stay in memory, so the garbage collector need not check them again.
         gc.freeze()
 
@@ -132,9 +159,7 @@ class Worker:
 
     async def _prepare(self) -> None:
         settings = self._settings
-        one_slot = settings.slots == 1
-        loop_thread = self._main if one_slot or settings.concurrency == "asyncio" else None
-        tools = ToolLoop(loop_thread, slots=settings.slots, is_exclusive=one_slot)
+        tools = new_tool_loop(settings, self._main)
         self._instances = Instances(self._host, tools, self._main)
         self._dispatcher = Dispatcher(
             self._host,
@@ -239,7 +264,7 @@ class Worker:
         self._outbox.limit_messages(bytes_max)
 
 
-def _on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+def on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Only the runtime uses the connection's loop, so a failed callback may have lost a call."""
     error = context.get("exception")
     if "handle" in context and error is not None:

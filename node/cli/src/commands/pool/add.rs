@@ -150,7 +150,7 @@ fn definition(args: Args) -> Result<Map<String, Json>> {
         .map(|(name, value)| (name.to_owned(), value))
         .collect();
     apply(&mut settings, args.set)?;
-    match settings.contains_key("adapter") {
+    match settings.contains_key("adapter") || settings.contains_key("served_by") {
         true => Ok(settings),
         false => Err(Error::usage("a pool needs an adapter").hint("set it with --adapter pkg.mod")),
     }

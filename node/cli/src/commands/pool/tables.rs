@@ -21,8 +21,9 @@ const POOLS: &[Column<PoolStatus>] = &[
         let placed = p.nodes.iter().filter(|pool| pool.placed);
         Cell::list(placed.map(|pool| pool.node_id), ",").with_json(objects(NODES, &p.nodes))
     }),
-    ("ready", "", |p| {
-        ready(p.sum(|pool| pool.ready), p.sum(|pool| pool.desired))
+    ("ready", "", |p| match p.is_external() {
+        true => Cell::number(p.ready()),
+        false => ready(p.ready(), p.sum(|pool| pool.desired)),
     }),
     ("starting", "", |p| {
         Cell::number(p.sum(|pool| pool.starting))
@@ -30,7 +31,14 @@ const POOLS: &[Column<PoolStatus>] = &[
     ("waiting", "", |p| Cell::number(p.sum(|pool| pool.waiting))),
     ("running", "", |p| Cell::number(p.sum(|pool| pool.running))),
     ("queued", "", |p| Cell::number(p.sum(|pool| pool.queued))),
-    ("adapter", "", |p| setting(p.definition.get("adapter"))),
+    ("adapter", "", |p| {
+        let code = Vec::from_iter(p.code()).join(", ");
+        match p.served_by() {
+            Some(user) if code.is_empty() => Cell::text(format!("served by {user}")),
+            Some(user) => Cell::text(format!("served by {user}, code {code}")),
+            None => setting(p.definition.get("adapter")),
+        }
+    }),
     ("problem", "", |p| {
         let problem = p.nodes.iter().find(|pool| !pool.problem.is_empty());
         match (problem, p.readiness()) {
@@ -50,6 +58,7 @@ const NODES: &[Column<Pool>] = &[
     ("node", "node", |p| Cell::number(p.node_id)),
     ("", "placed", |p| Cell::json(p.placed)),
     ("ready", "ready", |p| match p.placed {
+        true if p.desired == 0 && p.ready > 0 => Cell::number(p.ready),
         true => ready(p.ready.into(), p.desired.into()).with_json(p.ready),
         false => Cell::toned("not placed", Tone::Dim).with_json(p.ready),
     }),

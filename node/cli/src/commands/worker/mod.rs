@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::json;
-use snakepit_client::{Client, Member, Worker, WorkerAction};
+use snakepit_client::{Client, Member, Worker, WorkerAction, merge_streams};
 use snakepit_machine::wording::without_hint;
 use snakepit_report::format::human_ms;
 use tokio::time::Instant;
@@ -118,7 +118,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Ls { pool, wide } => {
             let pool = pool.as_deref();
             let is_selected = |worker: &&Worker| pool.is_none_or(|pool| worker.pool == pool);
-            let workers = members.workers.values().filter(is_selected);
+            let workers = &merge_streams(members.workers.values().filter(is_selected).cloned());
             return match wide {
                 true => context.table(COLUMNS, workers),
                 false => context.table_of(&NARROW, COLUMNS, workers),

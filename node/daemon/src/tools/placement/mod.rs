@@ -1,7 +1,7 @@
 //! Picks the node and the worker for a call.
 //!
 //! 1. Pools that declare the tool take precedence over wildcard adapters. The nodes' own pools take precedence over
-//!    external processes, which could otherwise intercept calls that aren't meant for them.
+//!    fleets, and fleets over offers, which could otherwise intercept calls that aren't meant for them.
 //! 2. With session affinity, all calls of a session go to one worker. Every node computes the same worker.
 //! 3. Otherwise, the call stays local while this node has a free slot. If it has none, the call goes to the less loaded
 //!    of two random nodes, provided that node is less loaded than this one.
@@ -69,7 +69,7 @@ impl WorkerDirectory for Catalog {
 
 #[cfg(test)]
 mod tests {
-    use snakepit_pool::ToolCall;
+    use snakepit_pool::{PoolKind, ToolCall};
     use snakepit_proto::bridge::ExecuteToolRequest;
 
     use super::rules::*;
@@ -114,7 +114,8 @@ mod tests {
         Load {
             node,
             pool: "p".into(),
-            offer: false,
+            kind: PoolKind::Managed,
+            only_calls: false,
             exact: true,
             slots: 2,
             free,
@@ -212,12 +213,22 @@ mod tests {
             ..load(1, 2, 0)
         };
         let offered = Load {
-            offer: true,
+            kind: PoolKind::Offer,
             ..load(1, 2, 0)
         };
-        for other in [wildcard, offered] {
+        let fleet = |load| Load {
+            kind: PoolKind::Fleet,
+            ..load
+        };
+        let busy = || load(2, 0, 5);
+        for loads in [
+            vec![wildcard, busy()],
+            vec![offered.clone(), busy()],
+            vec![fleet(load(1, 2, 0)), busy()],
+            vec![offered, fleet(busy())],
+        ] {
             let known = KnownWorkers {
-                loads: vec![other, load(2, 0, 5)],
+                loads,
                 ..KnownWorkers::default()
             };
             let target = target(&known, &call("", ""), &History::default());

@@ -178,9 +178,8 @@ pub(crate) fn candidates(directory: &impl WorkerDirectory, tool: &str, pool: &st
     if loads.iter().any(|load| load.exact) {
         loads.retain(|load| load.exact);
     }
-    if loads.iter().any(|load| !load.offer) {
-        loads.retain(|load| !load.offer);
-    }
+    let best_kind = loads.iter().map(|load| load.kind).max();
+    loads.retain(|load| Some(load.kind) == best_kind);
     loads
 }
 

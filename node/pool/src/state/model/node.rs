@@ -55,7 +55,9 @@ impl Node {
     }
 
     pub fn load(&self, node: u64, tool: &str) -> Option<Load> {
-        self.0.state.load(node, false, tool, self.0.now)
+        self.0
+            .state
+            .load(node, crate::PoolKind::Managed, tool, self.0.now)
     }
 
     pub fn quick_wait(&self, tool: &str) -> Option<Duration> {

@@ -31,7 +31,10 @@ impl Bench {
 
     /// Whether the node asks for calls of the tool.
     fn is_serving(&self) -> bool {
-        let load = self.state.load(1, false, "echo", self.now).unwrap();
+        let load = self
+            .state
+            .load(1, crate::PoolKind::Managed, "echo", self.now)
+            .unwrap();
         !load.circuit_open
     }
 

@@ -40,13 +40,17 @@ class Caller(Protocol):
 class Callbacks:
     """Creates the sessions of calls. They share the channels to the node, which are opened at first use."""
 
-    def __init__(self, target: str, message_bytes_max: int, tls: Tls | None = None) -> None:
+    def __init__(
+        self, target: str, message_bytes_max: int, tls: Tls | None = None, *, is_fleet: bool = False
+    ) -> None:
         self._target = target
         self._tls = tls
         self._bytes_max = message_bytes_max
         frames = _tool_frames.beside(target, message_bytes_max)
         # Whether the node has started this worker. Others connect to its address for clients.
         self.is_own_worker = frames is not None
+        # Whether a job may ask for other sessions than its own.
+        self.has_all_sessions = self.is_own_worker or is_fleet
         self._endpoints = Endpoints((target,), tls, message_bytes_max=message_bytes_max, frames=frames)
         self._async_endpoints: AsyncEndpoints | None = None
 

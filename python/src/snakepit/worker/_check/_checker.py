@@ -44,7 +44,7 @@ _RETIMED: Final = (
 class _JournalOnly:
     """Replaces `Callbacks` and its transport. The only request that it answers is that for the journal."""
 
-    is_own_worker = True
+    is_own_worker = has_all_sessions = True
 
     def __init__(self, guard: Guard) -> None:
         self._guard = guard

@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from typing import Final, Protocol
 
 import grpc
 
 from snakepit import _threads
-from snakepit._proto.worker_v1_pb2 import FromWorker, Heartbeat, Hello, ToWorker, Welcome
+from snakepit._proto.worker_v1_pb2 import (
+    Draining,
+    Exit,
+    FromWorker,
+    Heartbeat,
+    HeartbeatAck,
+    Hello,
+    ToWorker,
+    Welcome,
+)
 from snakepit._transport._status import from_status, is_untrusted
 from snakepit.errors import Refused, SnakepitError, Unavailable
 from snakepit.worker._calls._telemetry import Telemetry
@@ -23,6 +33,8 @@ HEARTBEAT_INTERVAL_DEFAULT_MS: Final = 1000
 WELCOME_TIMEOUT_S: Final = 10.0
 GOODBYE_TIMEOUT_S: Final = 1.0
 _CLOSE_TIMEOUT_S: Final = 1.0
+# The first revision of a node that answers `Draining`, and knows secondary streams.
+EXTERNAL_SINCE: Final = 1
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 # Codes after which another attempt would get the same answer.
 _PERMANENT_CODES: Final = frozenset(
@@ -58,11 +70,26 @@ class Stream(Protocol):
         """The status with which the node refused or ended the stream. The code is None if it is not known."""
 
 
+class Observer:
+    """Takes part in the messages that only external workers use. This base class ignores them."""
+
+    def fill_heartbeat(self, heartbeat: Heartbeat) -> None:
+        """Add to a heartbeat before it is sent."""
+
+    def on_heartbeat_ack(self, ack: HeartbeatAck) -> None:
+        """The node has answered a heartbeat."""
+
+    def on_exit(self, request: Exit) -> None:
+        """The node wants this process to exit."""
+
+
 class Connection:
     """One stream, from the hello message to the end."""
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: Stream, observer: Observer | None = None) -> None:
         self._stream = stream
+        self._observer = observer or Observer()
+        self._is_heartbeat_due = asyncio.Event()
 
     async def handshake(self, hello: Hello, *, timeout_s: float | None = WELCOME_TIMEOUT_S) -> Welcome:
         """Send the hello message and wait for the welcome message.
@@ -95,6 +122,10 @@ class Connection:
         finally:
             dispatcher.attach(None)
 
+    def send_heartbeat(self) -> None:
+        """Send the next heartbeat now."""
+        self._is_heartbeat_due.set()
+
     async def close(self) -> None:
         """Close the connection, in any state."""
         await self._stream.close()
@@ -106,7 +137,7 @@ class Connection:
         writing = asyncio.create_task(outbox.write_all(self._stream.write), name="write")
         interval_s = (welcome.heartbeat_interval_ms or HEARTBEAT_INTERVAL_DEFAULT_MS) / 1000
         heartbeats = asyncio.create_task(
-            _send_heartbeats(outbox, dispatcher, telemetry, interval_s), name="beat"
+            self._send_heartbeats(outbox, dispatcher, telemetry, interval_s), name="beat"
         )
         ended, _ = await asyncio.wait((reading, writing, heartbeats), return_when=asyncio.FIRST_COMPLETED)
         heartbeats.cancel()
@@ -143,7 +174,9 @@ class Connection:
                 case "telemetry":
                     telemetry.apply(message.telemetry)
                 case "heartbeat_ack":
-                    pass
+                    self._observer.on_heartbeat_ack(message.heartbeat_ack)
+                case "exit":
+                    self._observer.on_exit(message.exit)
                 case other:
                     logger.warning("the node sent an unknown message: %s", other)
 
@@ -161,26 +194,37 @@ class Connection:
         texts = (code.name if code is not None else "", details)
         return ": ".join(text for text in texts if text) or "no status"
 
+    async def _send_heartbeats(
+        self, outbox: Outbox, dispatcher: Dispatcher, telemetry: Telemetry, interval_s: float
+    ) -> None:
+        number = 0
+        while True:
+            number += 1
+            self._is_heartbeat_due.clear()
+            rss_bytes = _rss_bytes()
+            blocker = dispatcher.loop_blocker()
+            heartbeat = Heartbeat(
+                number=number,
+                running=dispatcher.running,
+                rss_bytes=rss_bytes,
+                loop_blocked=blocker == "cancelled",
+            )
+            self._observer.fill_heartbeat(heartbeat)
+            # If the culprit is unknown, the worker gets as much time as one whose tool holds the GIL.
+            if blocker != "unknown":
+                outbox.send(FromWorker(heartbeat=heartbeat))
+            telemetry.memory(rss_bytes)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(interval_s):
+                    await self._is_heartbeat_due.wait()
 
-async def _send_heartbeats(
-    outbox: Outbox, dispatcher: Dispatcher, telemetry: Telemetry, interval_s: float
-) -> None:
-    number = 0
-    while True:
-        number += 1
-        rss_bytes = _rss_bytes()
-        blocker = dispatcher.loop_blocker()
-        heartbeat = Heartbeat(
-            number=number,
-            running=dispatcher.running,
-            rss_bytes=rss_bytes,
-            loop_blocked=blocker == "cancelled",
-        )
-        # If the culprit is unknown, the worker gets as much time as one whose tool holds the GIL.
-        if blocker != "unknown":
-            outbox.send(FromWorker(heartbeat=heartbeat))
-        telemetry.memory(rss_bytes)
-        await asyncio.sleep(interval_s)
+
+def begin_drain(welcome: Welcome, dispatcher: Dispatcher) -> None:
+    """Ask the node for no more work. The drain begins with its answer, after all calls in transit."""
+    if welcome.revision >= EXTERNAL_SINCE:
+        dispatcher.outbox.send(FromWorker(draining=Draining()))
+    else:
+        dispatcher.drain()
 
 
 def _rss_bytes() -> int:

@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn
 
 from snakepit import _threads
@@ -40,11 +40,20 @@ def run(arguments: Sequence[str], *, forked: bool = False) -> NoReturn:
     except SnakepitError as error:
         _failure.report(error)
         _life.exit_now(_life.EXIT_ORPHAN)
-    _output.set_up(settings.log_level)
+    set_up(settings.log_level, slots=settings.slots)
+
+    from snakepit.worker import _worker
+
+    run_to_exit(lambda: _worker.run(settings))
+
+
+def set_up(log_level: str, *, slots: int) -> None:
+    """Take over the output and the error handling of this process, before it imports the adapter."""
+    _output.set_up(log_level)
     _stray_errors.install()
     _threads.on_failure(_exit_broken)
     # The node reads the stack of a crash from the output. Those of many other threads would displace it.
-    faulthandler.enable(2, all_threads=settings.slots == 1)
+    faulthandler.enable(2, all_threads=slots == 1)
     if sys.breakpointhook is sys.__breakpointhook__:
         sys.breakpointhook = _breakpoint
     _settings.remove_worker_variables(os.environ)
@@ -52,11 +61,13 @@ def run(arguments: Sequence[str], *, forked: bool = False) -> NoReturn:
     # The arguments belong to the worker. An adapter that parses the command line must find it empty.
     del sys.argv[1:]
 
-    from snakepit.worker import _worker
+
+def run_to_exit(serve: Callable[[], int]) -> NoReturn:
+    """End the process with the exit code that `serve` returns, or with a report of its exception."""
     from snakepit.worker._calls import _failure_log
 
     try:
-        code = _worker.run(settings)
+        code = serve()
     except BaseException as error:
         _failure.report(error)
         code = _life.EXIT_WRONG

@@ -63,6 +63,12 @@ def set_up(level: str) -> None:
     streams.stderr = streams.__stderr__ = WorkerStream(sys.stderr, "stderr")
 
 
+def log_as_printed() -> None:
+    """Only hide secrets in the output of calls, for a log that no node reads. Its format may be JSON."""
+    _Log.is_for_node = False
+    _Log.preamble = ""
+
+
 @functools.cache
 def drop_repeated_records() -> None:
     """Keep replays of workflows from logging their lines again. This can't be undone."""
@@ -253,6 +259,7 @@ class _Log:
 
     stream: TextIO | None = None
     captures = True
+    is_for_node = True
     # Written once, before the first output of a call.
     preamble: str = _OMITS_SEALED
     # Protects the log stream, because text streams are not thread-safe.
@@ -273,11 +280,14 @@ def _running_call() -> Running | None:
 def _log(prefix: str, lines: str, clean: Callable[[str], str]) -> None:
     if _Log.stream is None or not lines:
         return
-    text = "".join(
-        f"{prefix}{line[start : start + _LINE_CHARS_MAX]}\n"
-        for line in clean(lines).split("\n")
-        for start in range(0, len(line), _LINE_CHARS_MAX)
-    )
+    if _Log.is_for_node:
+        text = "".join(
+            f"{prefix}{line[start : start + _LINE_CHARS_MAX]}\n"
+            for line in clean(lines).split("\n")
+            for start in range(0, len(line), _LINE_CHARS_MAX)
+        )
+    else:
+        text = f"{clean(lines)}\n"
     # Errors of the log must not fail the tool.
     with _Log.lock, contextlib.suppress(OSError, ValueError):
         _Log.stream.write(_Log.preamble + text)

@@ -77,28 +77,34 @@ Concurrency = Literal["process", "thread", "asyncio"]
 CONCURRENCIES: Final[tuple[Concurrency, ...]] = ("process", "thread", "asyncio")
 
 
-@dataclass(frozen=True, slots=True)
-class Settings:
-    """The validated settings of a worker. Units are in the names."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ToolSettings:
+    """Which tools a worker has, and how it runs them."""
+
+    adapter: str
+    slots: int
+    instance: Instance | None
+    # None if it is not set.
+    concurrency: Concurrency | None
+    thread_sensitive: bool
+    log_level: str
+    typed_results: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settings(ToolSettings):
+    """The validated settings of a worker that a node has started. Units are in the names."""
 
     socket: str
     worker_id: str
     token: str
-    adapter: str
-    slots: int
     credits: int
-    instance: Instance | None
-    # None if it is not set.
-    concurrency: Concurrency | None
     reconnect_ms: int
     frames: str
     message_bytes_max: int
     node_pid: int | None
-    thread_sensitive: bool
     # Whether the thread of a single slot may read calls itself; see `_scheduling._inline`.
     inline_calls: bool
-    log_level: str
-    typed_results: bool = False
     # Whether the node answers the hello only when the worker's release takes effect.
     standby: bool = False
     # Whether it replaces a serving worker because of a restart or a change of settings.
@@ -116,9 +122,7 @@ def from_environment(environment: Mapping[str, str], arguments: Sequence[str]) -
     instance = environment.get("SNAKEPIT_WORKER_INSTANCE", "")
     if instance not in ("", *INSTANCES):
         raise Invalid(f"SNAKEPIT_WORKER_INSTANCE is {instance!r}; it must be one of {', '.join(INSTANCES)}")
-    level = environment.get("SNAKEPIT_LOG_LEVEL", "info").lower()
-    if level not in LOG_LEVELS:
-        raise Invalid(f"SNAKEPIT_LOG_LEVEL is {level!r}; it must be one of {', '.join(LOG_LEVELS)}")
+    level = log_level(environment)
     return Settings(
         socket=_required(environment, "SNAKEPIT_WORKER_SOCKET", _SET_BY_NODE),
         worker_id=_required(environment, "SNAKEPIT_WORKER_ID", _SET_BY_NODE),
@@ -137,13 +141,26 @@ def from_environment(environment: Mapping[str, str], arguments: Sequence[str]) -
             environment, "SNAKEPIT_MESSAGE_BYTES_MAX", MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN, 2**31 - 1
         ),
         node_pid=_integer(environment, "SNAKEPIT_NODE_PID", 0, 0, 2**31 - 1) or None,
-        thread_sensitive=environment.get("SNAKEPIT_THREAD_SENSITIVE", "").lower() in ("1", "true", "yes"),
+        thread_sensitive=is_thread_sensitive(environment),
         inline_calls=environment.get("SNAKEPIT_INLINE_CALLS", "1") != "0",
         log_level=level,
         typed_results=environment.get("SNAKEPIT_WORKER_TYPED_RESULTS") == "1",
         standby=environment.get("SNAKEPIT_WORKER_STANDBY") == "1",
         replaces=environment.get("SNAKEPIT_WORKER_REPLACES") == "1",
     )
+
+
+def log_level(environment: Mapping[str, str]) -> str:
+    """The level of the runtime's own log. Raises Invalid for a wrong value."""
+    level = environment.get("SNAKEPIT_LOG_LEVEL", "info").lower()
+    if level not in LOG_LEVELS:
+        raise Invalid(f"SNAKEPIT_LOG_LEVEL is {level!r}; it must be one of {', '.join(LOG_LEVELS)}")
+    return level
+
+
+def is_thread_sensitive(environment: Mapping[str, str]) -> bool:
+    """Whether all sync tools must run on the same thread."""
+    return environment.get("SNAKEPIT_THREAD_SENSITIVE", "").lower() in ("1", "true", "yes")
 
 
 def remove_worker_variables(environment: MutableMapping[str, str]) -> None:

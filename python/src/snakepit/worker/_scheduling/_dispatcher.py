@@ -87,6 +87,17 @@ class Dispatcher:
         """The number of calls that are running."""
         return len(self._table.unanswered) - len(self._table.unstarted)
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the functions of all calls have ended, even those of cancelled ones."""
+        return not self._table.unanswered
+
+    @property
+    def has_jobs(self) -> bool:
+        """Whether any unanswered call is the attempt of a job."""
+        with self._table.lock:
+            return any(it.call.HasField("job") for it in self._table.unanswered.values())
+
     def loop_blocker(self) -> Literal["cancelled", "unknown"] | None:
         """See `AsyncSlots.blocker`."""
         with self._table.lock:

@@ -16,6 +16,11 @@ class SharedSlots:
         self._free = slots
         self._waiting: deque[Future[None]] = deque()
 
+    @property
+    def is_full(self) -> bool:
+        """Whether all slots are taken."""
+        return not self._free
+
     def try_acquire(self) -> bool:
         """Take a slot if one is free. Returns False otherwise."""
         with self._lock:

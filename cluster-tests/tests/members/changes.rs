@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value as Json, json};
 use snakepit_client::Member;
 use snakepit_cluster_tests::ports::own_address;
-use snakepit_cluster_tests::settings::Addresses;
+use snakepit_cluster_tests::settings::{Addresses, quoted};
 use snakepit_cluster_tests::{Cluster, Load, Sandbox, Spec, command, eventually, programs, seed};
 
 /// Number of writes between two changes.
@@ -121,6 +121,34 @@ fn another_machine_joins_and_leaves() {
     assert_eq!(nodes(&sandbox).0, [1, 3]);
     succeed(&sandbox, &[&["cluster", "down"], &there[..]].concat());
     succeed(&sandbox, &["cluster", "down"]);
+}
+
+/// An autoscaler stops its nodes without removing them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_join_without_a_vote_can_vanish() {
+    let mut cluster = Cluster::start(Spec::nodes(1)).await;
+    let join = quoted(&cluster.endpoint(1).to_string());
+    cluster.spec = cluster
+        .spec
+        .clone()
+        .set("node.join", join)
+        .set("node.vote", false);
+    let extra = [cluster.add(), cluster.add()];
+    for id in extra {
+        cluster.node(id).start();
+        eventually("it has joined", async || {
+            let status = cluster.try_status(id).await?;
+            (status.leader_id == 1).then_some(()).ok_or(status.role)
+        })
+        .await;
+    }
+    cluster.kill(&extra);
+    cluster.succeed(&["session", "create", "afterwards"]);
+    let members = cluster.status(1).await.members;
+    assert_eq!(
+        Vec::from_iter(members.iter().map(|it| it.voter)),
+        [true, false, false]
+    );
 }
 
 /// Each round replaces the oldest node, and kills the leader during this change.

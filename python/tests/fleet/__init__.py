@@ -1,0 +1,1 @@
+"""Workers that the nodes don't start: fleets, and what `serve` shares with them."""

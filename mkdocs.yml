@@ -74,6 +74,7 @@ nav:
       - MCP: docs/guides/mcp.md
       - Example agent: python/examples/agent/README.md
       - Example chat: python/examples/chat/README.md
+      - Add capacity: docs/guides/capacity.md
       - External workers: docs/guides/offers.md
       - Web console: docs/guides/console.md
   - Operations:

@@ -57,13 +57,12 @@ def build_images(operator: Operator, containerfile: Block, wheels: list[Path]) -
     operator.run("ctr images import build/shop.tar; rm build/shop.tar")
 
 
-def backlog(operator: Operator, query: str) -> float:  # noqa: F811
+def backlog(operator: Operator, query: str, token: str) -> float:  # noqa: F811
     """What the guide's query gives for these tests' tools."""
     [(name, states)] = re.findall(r'(\w+){tool=~".*", state=~"(.*)"}', query)
     address = operator.run("kubectl get pod snakepit-1 -o jsonpath={.status.podIP}")
-    series = re.findall(
-        rf'(?m)^{name}{{.*state="(?:{states})".*}} (\S+)', operator.run(f"curl -fsS {address}:7201/metrics")
-    )
+    metrics = operator.run(f"curl -fsS -H 'Authorization: Bearer {token}' {address}:7201/metrics")
+    series = re.findall(rf'(?m)^{name}{{.*state="(?:{states})".*}} (\S+)', metrics)
     return sum(map(float, series))
 
 
@@ -90,11 +89,12 @@ def test_a_deployment_loses_no_job(operator: Operator, wheels: list[Path], examp
         wait_until(lambda: len(codes()) == replicas, 300)
         return set(codes())
 
+    [token] = re.findall("//(.*?)@", operator.run("snakepit user add prometheus --role auditor"))
     old = set(codes())
     change("scale deployment/shop --replicas=0", 0)
     load = operator.start(f"python -c {shlex.quote(LOAD)}")
-    wait_until(lambda: backlog(operator, query.text) > 2 * SLOTS, 120)
-    replicas = min(3, math.ceil(backlog(operator, query.text) / SLOTS))
+    wait_until(lambda: backlog(operator, query.text, token) > 2 * SLOTS, 120)
+    replicas = min(3, math.ceil(backlog(operator, query.text, token) / SLOTS))
     assert change(f"scale deployment/shop --replicas={replicas}", 3) == old
     [new] = change("set image deployment/shop shop=localhost/shop:2", 3)
     assert new not in old

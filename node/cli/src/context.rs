@@ -57,6 +57,15 @@ impl Context {
         }
     }
 
+    /// The user whose token the command sends, if it sends one.
+    pub fn token_user(&self) -> Option<String> {
+        if self.globals.node_key.is_some() {
+            return None;
+        }
+        let access = self.connection_string().ok()?.access().ok()?;
+        access.user().map(str::to_owned)
+    }
+
     /// A client for the endpoints that the user has set, or for the default ones.
     pub fn client(&self) -> Result<Client> {
         let string = self.connection_string()?;

@@ -10,6 +10,9 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
 use crate::ClientError;
 
+/// A token ends with `_` and this many random characters.
+const SECRET_CHARS: usize = 43;
+
 /// How a client connects to nodes. By default, it uses plain text. [`ConnectionString`](crate::ConnectionString) creates
 /// the access of a user.
 #[derive(Clone, Debug, Default)]
@@ -65,6 +68,14 @@ impl Access {
     /// Whether requests have a token.
     pub fn has_token(&self) -> bool {
         self.authorization.is_some()
+    }
+
+    /// The user that the token names. Only a node can tell whether the token is valid.
+    pub fn user(&self) -> Option<&str> {
+        let header = self.authorization.as_ref()?.to_str().ok()?;
+        let rest = header.strip_prefix("Bearer sp_")?;
+        rest.get(..rest.len().checked_sub(SECRET_CHARS)?)?
+            .strip_suffix('_')
     }
 
     /// Add the token to the headers of a request.

@@ -7,6 +7,7 @@ use snakepit_proto::cluster::{
 
 use crate::call::rpc;
 use crate::error::Result;
+use crate::sender_filter::is_user;
 use crate::{Client, EndedAs, EventFilter, EventQuery, JobId, decode_event};
 
 /// Maximum number of events of one request. They can contain large results.
@@ -19,6 +20,8 @@ pub struct CallQuery {
     pub tool: String,
     /// Empty for all calls, also those without a session.
     pub session: String,
+    /// Only calls whose principal is `user` or `user/…`; empty for all.
+    pub user: String,
     /// Some of [`ListedCall::outcomes`]; none for all.
     pub outcomes: Vec<String>,
     /// Of the calls that have ended, only those that the log has recorded since this time; 0 for all.
@@ -102,6 +105,7 @@ impl CallQuery {
 
     fn selects(&self, call: &ListedCall) -> bool {
         self.wants(&call.outcome)
+            && is_user(&self.user, &call.principal)
             && (self.tool.is_empty() || self.tool == call.tool)
             && (self.session.is_empty() || self.session == call.session)
     }

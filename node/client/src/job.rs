@@ -52,7 +52,7 @@ pub struct JobQuery {
     pub tool: String,
     /// Only jobs that run on this node now; 0 for all jobs.
     pub node: u64,
-    /// Conditions on the name, the reason and the time.
+    /// Conditions on the user, the name, the reason and the time.
     pub filter: JobFilter,
     /// Only cron jobs.
     pub only_cron: bool,
@@ -303,6 +303,7 @@ impl Client {
             states: query.states.clone(),
             tool: query.tool.clone(),
             node: query.node,
+            user: query.filter.user.clone(),
             name: query.filter.name.clone(),
             reason: query.filter.reason.clone(),
             since_ms: query.filter.since_ms,
@@ -316,7 +317,8 @@ impl Client {
         let mut page = self.read(request, rpc!(Jobs::list_jobs)).await?.value;
         page.jobs
             .retain(|job| page.filtered || query.filter.matches(job));
-        // Earlier releases ignore this filter too.
+        // Earlier releases ignore these filters even if they answer `filtered`.
+        page.jobs.retain(|job| query.filter.matches_user(job));
         page.jobs
             .retain(|job| !query.only_cron || !job.cron.is_empty());
         Ok(JobPage {

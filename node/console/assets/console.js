@@ -8,6 +8,8 @@ const TIMEOUT_MS = 5000;
 const main = document.querySelector("main");
 const pause = document.getElementById("pause");
 const offline = document.getElementById("offline");
+const TIME_FIELDS = "input[name=since], input[name=until]";
+const ZONELESS_TIME = /^(?:today|yesterday|(\d{4}-\d\d-\d\d)(?:[Tt ](\d\d)(:\d\d(?::\d\d(?:\.\d+)?)?)?)?)$/;
 // What the server has sent for each part, before its times were changed.
 const sent = new WeakMap();
 // The other nodes that serve the console, as far as this one has said so.
@@ -26,6 +28,26 @@ function prepare(part) {
     time.title = time.textContent;
     time.textContent = date.toLocaleString(undefined, { dateStyle, timeStyle: "medium", hourCycle: "h23" });
   }
+  for (const zone of part.querySelectorAll(".zone")) zone.textContent = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  // In an address, a time without an offset is UTC. It must stay so if its form is sent again.
+  for (const field of part.querySelectorAll(TIME_FIELDS)) {
+    if (ZONELESS_TIME.test(field.value.trim())) field.value = `${field.value.trim()} UTC`;
+  }
+}
+
+// Add the browser's offset to a time that has none. Daylight saving time makes it depend on the date.
+function withOffset(text) {
+  const match = ZONELESS_TIME.exec(text.trim());
+  if (!match) return text;
+  const pad = (number) => String(number).padStart(2, "0");
+  const day = new Date();
+  if (match[0] === "yesterday") day.setDate(day.getDate() - 1);
+  const date = match[1] ?? `${day.getFullYear()}-${pad(day.getMonth() + 1)}-${pad(day.getDate())}`;
+  const local = `${date}T${match[2] ?? "00"}${match[3] ?? ":00"}`;
+  const minutes = -new Date(local).getTimezoneOffset();
+  if (Number.isNaN(minutes)) return text;
+  const size = Math.round(Math.abs(minutes));
+  return `${local}${minutes < 0 ? "-" : "+"}${pad(Math.floor(size / 60))}:${pad(size % 60)}`;
 }
 
 // Whether the user would lose something if the part were replaced.
@@ -151,9 +173,10 @@ document.addEventListener("keydown", (event) => {
   if (link) move(link.href);
 });
 
-// Empty fields of a search mean nothing, so they stay out of the address.
+// Empty fields of a search mean nothing, so they stay out of the address. Its times are in the zone that pages show.
 document.addEventListener("formdata", ({ target, formData }) => {
   if (target.method !== "get") return;
+  for (const { name, value } of target.querySelectorAll(TIME_FIELDS)) formData.set(name, withOffset(value));
   for (const [name, value] of [...formData]) if (value === "") formData.delete(name);
 });
 

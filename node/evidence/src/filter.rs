@@ -1,6 +1,7 @@
 //! Filters for events.
 
-use snakepit_machine::{CallRecord, Event, EventCall, Payload, glob};
+use snakepit_client::sender_filter::{call_passes, event_passes};
+use snakepit_machine::{Event, EventCall, Payload, glob};
 use snakepit_proto::cluster::EventFilter;
 
 use crate::log::{EventLog, decode};
@@ -33,6 +34,32 @@ pub fn check(filter: &EventFilter) -> Result<(), String> {
 /// Whether the filter matches all events.
 pub fn is_open(filter: &EventFilter) -> bool {
     *filter == EventFilter::default()
+}
+
+/// Whether the filter has one exact principal, and so leaves out the names that this user adds after a slash.
+pub fn has_exact_principal(filter: &EventFilter) -> bool {
+    !filter.principal.is_empty() && !filter.principal.contains(['*', '?']) && filter.user.is_empty()
+}
+
+/// The kinds of events that the filter leaves out, although they record the same activity as a kind that it selects.
+pub fn omitted_kinds(filter: &EventFilter) -> Vec<&'static str> {
+    const RELATED: [(&str, &[&str]); 6] = [
+        (
+            "VariableSet",
+            &["VariableRegistered", "ListChanged", "VariableRolledBack"],
+        ),
+        ("CallStarted", &["CallsRecorded"]),
+        ("CallEnded", &["CallsRecorded"]),
+        ("CallsRecorded", &["CallEnded"]),
+        ("SessionDeleted", &["SessionExpired"]),
+        ("ProgramDeleted", &["ProgramExpired"]),
+    ];
+    let has = |kind: &str| filter.events.iter().any(|selected| selected == kind);
+    let related = RELATED.into_iter().filter(|(kind, _)| has(kind));
+    let mut kinds = Vec::from_iter(related.flat_map(|(_, kinds)| kinds.iter().copied()));
+    kinds.retain(|kind| !has(kind));
+    kinds.dedup();
+    kinds
 }
 
 /// Whether the filter can match an event that records a call.
@@ -72,9 +99,8 @@ pub(crate) fn selects_in(
 /// Whether an event matches the filter, and is in the session or records a call of it. An empty `session` matches all.
 fn selects(session: &str, filter: &EventFilter, event: &Event) -> bool {
     let of_session = match &event.payload {
-        Payload::CallsRecorded(batch) => {
-            let matches = |call| call_passes(session, filter, &event.cause.request_id, call);
-            return envelope_passes(filter, event) && batch.calls.iter().any(matches);
+        Payload::CallsRecorded(_) => {
+            return envelope_passes(filter, event) && event_passes(session, filter, event);
         }
         Payload::CallStarted(call) => &call.of_session,
         Payload::CallEnded(call) => &call.of_session,
@@ -85,6 +111,7 @@ fn selects(session: &str, filter: &EventFilter, event: &Event) -> bool {
     (session.is_empty() || session == event.session_id || session == of_session)
         && envelope_passes(filter, event)
         && origin_passes(filter, event)
+        && event_passes(session, filter, event)
 }
 
 /// Remove the calls that don't match from a batch, and return their number. The event then no longer fits its hash.
@@ -96,18 +123,6 @@ pub fn narrow(session: &str, filter: &EventFilter, event: &mut Event) -> usize {
     let matches = |call: &_| call_passes(session, filter, &event.cause.request_id, call);
     batch.calls.retain(matches);
     count - batch.calls.len()
-}
-
-/// Whether one call of a batch matches. `request_id` is that of the batch's event.
-fn call_passes(session: &str, filter: &EventFilter, request_id: &str, call: &CallRecord) -> bool {
-    let is = |wanted: &str, found: &str| wanted.is_empty() || wanted == found;
-    is(session, &call.session_id)
-        && is_principal(filter, &call.principal)
-        && is(&filter.tool, &call.tool)
-        && is(&filter.worker, &call.worker)
-        && is(&filter.code, &call.code)
-        && is(&filter.call_id, &call.call_id)
-        && (is(&filter.request_id, &call.request_id) || filter.request_id == request_id)
 }
 
 fn is_principal(filter: &EventFilter, name: &str) -> bool {
@@ -171,7 +186,7 @@ fn concerns_call(payload: &Payload, matches: impl Fn(&EventCall<'_>) -> bool) ->
 
 #[cfg(test)]
 mod tests {
-    use snakepit_machine::{Cause, Principal, stored};
+    use snakepit_machine::{CallRecord, Cause, Principal, stored};
 
     use super::*;
 
@@ -227,9 +242,19 @@ mod tests {
             call_id: text("c"),
             request_id: text("r"),
             code: text("0123456789ab"),
+            user: text("ada"),
+            idempotency_key: String::new(),
         };
         assert!(passes(&matching, &set));
         let others = [
+            EventFilter {
+                user: text("ad"),
+                ..matching.clone()
+            },
+            EventFilter {
+                idempotency_key: text("r"),
+                ..matching.clone()
+            },
             EventFilter {
                 events: vec![text("VariableSet")],
                 ..matching.clone()

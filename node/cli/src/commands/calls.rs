@@ -2,12 +2,13 @@
 
 use std::cmp::Reverse;
 
-use clap::builder::PossibleValuesParser;
+use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 use snakepit_client::{CallQuery, Client, ClientError, ListedCall};
 use snakepit_report::notes::Progress;
 
 use crate::input::{or_unlimited, time_ms};
 use crate::output::{Cell, Column, Tone, print_note, warn};
+use crate::shared::user_filter;
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
@@ -21,6 +22,9 @@ pub(crate) struct Args {
     /// Only calls in this session
     #[arg(short, long, value_name = "ID")]
     session: Option<String>,
+    /// Only calls by NAME or NAME/…, such as a user, or web/acme for one customer of a service
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
+    user: Option<String>,
     /// Skip calls that finished before this time, such as 2026-11-26T12:00:00Z, or 10m for ten minutes ago
     #[arg(long, default_value = "1d", value_parser = time_ms, value_name = "TIME")]
     since: u64,
@@ -62,6 +66,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let query = CallQuery {
         tool: args.tool.unwrap_or_default(),
         session: args.session.unwrap_or_default(),
+        user: args.user.unwrap_or_default(),
         outcomes: args.outcome,
         since_ms: args.since,
     };
@@ -70,11 +75,13 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         false => Vec::new(),
     };
     if query.wants_ended() {
-        let ended = ended(&client, &query, args.limit).await?;
+        let ended = ended(context, &client, &query, args.limit).await?;
         // A call can end between the two requests.
         calls.retain(|open| ended.iter().all(|ended| ended.id != open.id));
         calls.extend(ended);
     }
+    let principals = calls.iter().map(|call| call.principal.as_str());
+    user_filter::note_others(context, &query.user, "calls", principals);
     context.table_of(&LISTED, COLUMNS, &calls)
 }
 
@@ -102,7 +109,12 @@ async fn open(client: &Client, query: &CallQuery) -> Result<Vec<ListedCall>> {
     Ok(calls)
 }
 
-async fn ended(client: &Client, query: &CallQuery, limit: usize) -> Result<Vec<ListedCall>> {
+async fn ended(
+    context: &Context,
+    client: &Client,
+    query: &CallQuery,
+    limit: usize,
+) -> Result<Vec<ListedCall>> {
     let limit = or_unlimited(limit);
     let mut progress = Progress::new(print_note);
     let on_progress = |position| progress.searched_back(position);
@@ -110,6 +122,16 @@ async fn ended(client: &Client, query: &CallQuery, limit: usize) -> Result<Vec<L
         Ok((calls, has_more)) => {
             if has_more {
                 note!("showing only the last {limit} finished calls; --limit 0 lists all");
+            } else if !context.globals.is_calls_since_given {
+                note!("showing only the last day's finished calls; --since reaches further back");
+            }
+            if calls.is_empty() {
+                note!("pools do not record finished calls while their journal is off");
+            }
+            if !query.user.is_empty() {
+                note!(
+                    "--user leaves out lost and cancelled attempts of jobs, which name no caller; see `snakepit job ls --user`"
+                );
             }
             Ok(calls)
         }

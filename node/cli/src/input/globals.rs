@@ -50,6 +50,9 @@ pub(crate) struct Globals {
     /// Whether the command is `cluster join` with an explicit `--wait`.
     #[arg(skip)]
     pub is_join_wait_given: bool,
+    /// Whether the command is `calls` with an explicit `--since`.
+    #[arg(skip)]
+    pub is_calls_since_given: bool,
     /// Read consistency level; without a quorum, a node serves only `stale` reads
     #[arg(
         long,

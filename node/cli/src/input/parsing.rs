@@ -35,6 +35,10 @@ fn parse_words(words: &[OsString]) -> Result<Cli, clap::Error> {
             let source = join.value_source("wait");
             cli.globals.is_join_wait_given = source != Some(ValueSource::DefaultValue);
         }
+        if let Some(("calls", calls)) = matches.subcommand() {
+            let source = calls.value_source("since");
+            cli.globals.is_calls_since_given = source != Some(ValueSource::DefaultValue);
+        }
         Ok(cli)
     });
     parsed.map_err(|error| {

@@ -8,4 +8,5 @@ pub(crate) mod missing_session;
 mod reads;
 pub(crate) mod rollout;
 pub(crate) mod tool_results;
+pub(crate) mod user_filter;
 pub(crate) mod worker_output;

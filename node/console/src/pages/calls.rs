@@ -5,14 +5,14 @@ use std::cmp::Reverse;
 use futures_util::future::join_all;
 use snakepit_client::{CallCursor, CallQuery, ListedCall};
 
-use super::{ROWS, UNFINISHED_SEARCH, call, nodes, older_link};
+use super::{ROWS, UNFINISHED_SEARCH, call, nodes, older_link, time_zone};
 use crate::events::{call_link, who};
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text};
 use crate::links::{field, link, session_link};
 use crate::live::{self, Subject};
 use crate::request::Request;
 
-const FILTERS: [&str; 3] = ["outcome", "tool", "session"];
+const FILTERS: [&str; 4] = ["outcome", "tool", "session", "user"];
 /// Maximum number of requests for one page. Each returns only a few hundred events, whatever their outcomes.
 const SEARCHES_MAX: usize = 4;
 const COLUMNS: &[&str] = &[
@@ -20,7 +20,7 @@ const COLUMNS: &[&str] = &[
 ];
 
 pub(crate) async fn page(request: Request) -> Result {
-    let [outcome, tool, session] = FILTERS.map(|name| request.text(name));
+    let [outcome, tool, session, user] = FILTERS.map(|name| request.text(name));
     if !outcome.is_empty() && ListedCall::outcomes().all(|known| known != outcome) {
         return Err(Problem::invalid(format!(
             "outcome is {outcome:.100}; hint: choose one of the outcomes on the Calls page"
@@ -29,6 +29,7 @@ pub(crate) async fn page(request: Request) -> Result {
     let query = CallQuery {
         tool: tool.to_owned(),
         session: session.to_owned(),
+        user: user.to_owned(),
         outcomes: outcome.split_whitespace().map(str::to_owned).collect(),
         since_ms: 0,
     };
@@ -41,9 +42,13 @@ pub(crate) async fn page(request: Request) -> Result {
         Field::filter("outcome", "Outcome", outcome, ListedCall::outcomes()),
         Field::line("tool", "Tool", tool),
         Field::line("session", "Session", session),
+        Field::line("user", "User", user),
     ];
     let filters = Form::search("/calls", "Filter", fields).into();
-    let mut page = Page::new("Calls").part("filters", "", [filters]);
+    let omitted = "User leaves out lost and cancelled attempts of jobs, which name no caller.";
+    let omitted = (!user.is_empty()).then(|| Block::dim(omitted));
+    let blocks = [filters, time_zone()].into_iter().chain(omitted);
+    let mut page = Page::new("Calls").part("filters", "", blocks);
     if from.to == 0 && query.wants_open() {
         page = page.part("open", "Now", open(&request, &query).await?);
     }

@@ -6,7 +6,7 @@ use snakepit_client::{
 use snakepit_machine::wording::without_hint;
 use snakepit_report::format::cut_middle;
 
-use super::{ROWS, job, journal};
+use super::{ROWS, job, journal, time_zone};
 use crate::html::{Block, Field, Form, Page, Result, Table, Text, count};
 use crate::links::{self, link, session_link, url};
 use crate::live::{self, Subject};
@@ -31,7 +31,7 @@ const COLUMNS: &[&str] = &[
 
 pub(crate) async fn page(request: Request) -> Result {
     let filters = [
-        "state", "tool", "session", "name", "reason", "since", "until",
+        "state", "tool", "session", "name", "reason", "since", "until", "user",
     ]
     .map(|name| (name, request.text(name)));
     let [
@@ -49,6 +49,7 @@ pub(crate) async fn page(request: Request) -> Result {
         states: state.split_whitespace().map(str::to_owned).collect(),
         tool: tool.to_owned(),
         filter: JobFilter {
+            user: request.text("user").to_owned(),
             name: name.to_owned(),
             reason: reason.to_owned(),
             since_ms: request.time_ms("since")?,
@@ -93,6 +94,7 @@ pub(crate) async fn page(request: Request) -> Result {
         Field::filter("state", "State", state, states.chain(["asking", "blocked"])),
         Field::line("tool", "Tool", tool),
         Field::line("session", "Session", session),
+        Field::line("user", "User", request.text("user")),
         Field::line("name", "Name", name).hint("order-*"),
         Field::line("reason", "Reason", reason),
         Field::line("since", "Since", request.text("since")).hint("7d or 2026-11-26"),
@@ -108,7 +110,7 @@ pub(crate) async fn page(request: Request) -> Result {
         .part("views", "", [Block::Steps(views)])
         .part("pauses", "", pauses(&status))
         .part("numbers", "", numbers(&found.tools, &overview))
-        .part("filters", "", [form.into()])
+        .part("filters", "", [form.into(), time_zone()])
         .part("jobs", "", list))
 }
 

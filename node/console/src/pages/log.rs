@@ -5,7 +5,7 @@ use snakepit_evidence::event::EventJson;
 use snakepit_evidence::filter;
 use snakepit_machine::Payload;
 
-use super::{ROWS, UNFINISHED_SEARCH, older_link, values};
+use super::{ROWS, UNFINISHED_SEARCH, older_link, time_zone, values};
 use crate::events;
 use crate::html::{Block, Field, Form, Page, Problem, Result, Text, count};
 use crate::links::{self, field, link};
@@ -13,7 +13,8 @@ use crate::live::{self, Subject};
 use crate::request::Request;
 
 /// The filters that are text: their names in the address, and their labels.
-const FILTERS: [(&str, &str); 9] = [
+const FILTERS: [(&str, &str); 11] = [
+    ("user", "User"),
     ("principal", "Who"),
     ("tool", "Tool"),
     ("session", "Session"),
@@ -21,6 +22,7 @@ const FILTERS: [(&str, &str); 9] = [
     ("worker", "Worker"),
     ("code", "Code"),
     ("call", "Call"),
+    ("idempotency_key", "Idempotency key"),
     ("since", "Since"),
     ("until", "Until"),
 ];
@@ -37,6 +39,8 @@ pub(crate) async fn page(request: Request) -> Result {
         filter: EventFilter {
             events: kind.split_whitespace().map(str::to_owned).collect(),
             principal: text("principal"),
+            user: text("user"),
+            idempotency_key: text("idempotency_key"),
             tool: text("tool"),
             variable: text("variable"),
             worker: text("worker"),
@@ -68,9 +72,36 @@ pub(crate) async fn page(request: Request) -> Result {
         0 => "Log".to_owned(),
         to => format!("Log up to event {}", count(to)),
     });
-    let page = page.part("filters", "", [filters(&request).into()]);
+    let page = page.part("filters", "", [filters(&request).into(), time_zone()]);
+    let page = page.part("omissions", "", omissions(&request, &query.filter));
     let page = page.part("events", "", [table, Block::steps(steps)]);
     Ok(if to == 0 { page.live(live) } else { page })
+}
+
+/// Says what a filter leaves out that its user may expect.
+fn omissions(request: &Request, wanted: &EventFilter) -> Vec<Block> {
+    let mut blocks = Vec::new();
+    if filter::has_exact_principal(wanted) {
+        let name = wanted.principal.as_str();
+        let filters = FILTERS.map(|(field, _)| match field {
+            "user" => (field, name),
+            "principal" => (field, ""),
+            _ => (field, request.text(field)),
+        });
+        let fields = [&[("event", request.text("event"))], &filters[..]].concat();
+        let wider = link(format!("Include {name}/…"), "/log", &fields);
+        blocks.push(Block::Text(
+            Text::dim("Who selects only this exact name. ") + wider,
+        ));
+    }
+    let kinds = filter::omitted_kinds(wanted);
+    if !kinds.is_empty() {
+        blocks.push(Block::dim(format!(
+            "Similar events are left out: {}.",
+            kinds.join(", ")
+        )));
+    }
+    blocks
 }
 
 fn filters(request: &Request) -> Form {

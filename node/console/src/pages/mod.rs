@@ -19,12 +19,17 @@ pub(crate) mod tools;
 pub(crate) mod values;
 pub(crate) mod variable;
 
-use crate::html::{Text, count};
+use crate::html::{Block, Text, count};
 
 /// Maximum number of rows of a table.
 const ROWS: u32 = 50;
 /// Shown instead of an empty table if a search through the log has used up its budget.
 const UNFINISHED_SEARCH: &str = "No matches yet, but the search is not finished.";
+
+/// Names the time zone of a page's times and of its search form. The script replaces it with the browser's.
+fn time_zone() -> Block {
+    Block::Text(Text::dim("Times are in ") + Text::plain("UTC").class("zone"))
+}
 
 /// The link to the next page of a backward search through the log, which continues at `next`. A search reads a limited
 /// number of events, so a page with few `rows` need not be the last one.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use snakepit_client::JobId;
+use snakepit_client::idempotency::{job_name, stable_hash};
 use snakepit_json::canonical;
 use snakepit_machine::{JobRow, JobRows as _, Rejection, RejectionKind};
 use snakepit_pool::ToolCall;
@@ -18,7 +19,7 @@ use super::Router;
 use super::idempotency::key_reused_error;
 use crate::dispatch::journal::start_request_id;
 use crate::failure::Failure;
-use crate::jobs::{STREAMED_KEY, call_to_submit, stable_hash};
+use crate::jobs::{STREAMED_KEY, call_to_submit};
 use crate::replica::events::event_at;
 use crate::replica::supports_value_digests;
 use crate::request::{JOBS_PREFIX, RequestContext};
@@ -197,8 +198,7 @@ impl Router {
 
 /// The job name for an idempotency key. Different principals never share one.
 fn job_name_for_key(call: &ToolCall) -> String {
-    let (principal, key) = (&call.principal.name, &call.idempotency_key);
-    stable_hash(&[b"key", principal.as_bytes(), key.as_bytes()])
+    job_name(&call.idempotency_key, &call.principal.name)
 }
 
 #[cfg(test)]

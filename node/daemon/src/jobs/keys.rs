@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use snakepit_client::idempotency::stable_hash as hash;
 use snakepit_keys::Key;
 use snakepit_machine::{JobRows as _, Replace, SubmitJob, attempt_of};
 
@@ -73,17 +74,6 @@ fn derive(
 /// Whether a name looks like one that clients generate for unnamed jobs.
 fn looks_generated(name: &str) -> bool {
     name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// Hashes length-prefixed parts. The log stores the results as keys and names, so they must never change between
-/// releases.
-pub(crate) fn hash(parts: &[&[u8]]) -> String {
-    let mut hasher = blake3::Hasher::new();
-    for part in parts {
-        hasher.update(&(part.len() as u64).to_le_bytes());
-        hasher.update(part);
-    }
-    hasher.finalize().to_hex()[..32].to_owned()
 }
 
 #[cfg(test)]

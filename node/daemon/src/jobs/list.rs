@@ -55,6 +55,7 @@ impl Jobs {
                 "a tool cannot list the jobs of all sessions; hint: name its session".into(),
             ));
         }
+        check_length("user", &request.user, ID_BYTES_MAX)?;
         check_length("name", &request.name, ID_BYTES_MAX)?;
         check_length("reason", &request.reason, JOB_REASON_BYTES_MAX)?;
         let inbox = (request.states == [ASKING]).then(|| Audience::of_inbox(context));
@@ -312,7 +313,7 @@ impl JobQuery {
     fn can_match(&self, row: &JobRow, job: &Job) -> bool {
         match row.place {
             JobPlace::Ready | JobPlace::Running { .. } | JobPlace::Variable { .. } => {
-                self.filter.matches_name_and_time(job)
+                self.filter.matches_without_reason(job)
             }
             _ => self.filter.matches(job),
         }

@@ -59,7 +59,6 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::arguments::Parameters;
 pub(crate) use self::check_input::CheckInput;
 pub(crate) use self::follow::FollowedJob;
-pub(crate) use self::keys::hash as stable_hash;
 pub(crate) use self::past::{job_events, row_after_event};
 pub(crate) use self::read::{job_with_reason, raised_reason};
 pub(crate) use self::submit::{

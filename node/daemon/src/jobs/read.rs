@@ -61,6 +61,10 @@ pub(super) fn job_from_row(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsEr
         reason,
         principal: row.principal.name.clone(),
         principal_verified: row.principal.verified,
+        first_principal: match row.first_principal() {
+            first if first == row.principal.name => String::new(),
+            first => first.to_owned(),
+        },
         position: row.submitted,
         submitted_ms: row.submitted_ms,
         due_ms: row.place.wake_ms().unwrap_or(row.due_ms),

@@ -320,6 +320,7 @@ class AsyncClient:
         asking: bool = False,
         name: str = "",
         reason: str = "",
+        user: str = "",
         since: datetime | None = None,
         until: datetime | None = None,
     ) -> AsyncIterator[JobStatus]:
@@ -330,6 +331,7 @@ class AsyncClient:
 
         `name` is a pattern such as "order-*", and `reason` is text that a job's reason contains, in any case.
         `since` and `until` apply to the end of a finished job, and to the submit of an unfinished one.
+        `user` selects the jobs that `NAME` or `NAME/…` has submitted or retried, such as "web/acme".
 
         Listings leave `value` and `error` as None. Read `reason` to see why a job failed, or call
         `client.job(id).status()` to get both fields. With `arguments`, they include each job's arguments.
@@ -337,7 +339,7 @@ class AsyncClient:
         With `asking`, this is your inbox: the workflows with `questions` that your principal may answer.
         The state "blocked" selects the workflows that can't go on.
         """
-        filters = job_lists.Filters(state, tool, name, reason, since, until)
+        filters = job_lists.Filters(state, tool, name, reason, since, until, user)
         scope = _scope_for_jobs(session)
         return self._sender.pages(
             job_lists.list_jobs(scope, filters, page_size, arguments=arguments, asking=asking)
@@ -351,6 +353,7 @@ class AsyncClient:
         session: AsyncSession | str | None = None,
         name: str | None = None,
         reason: str | None = None,
+        user: str | None = None,
         since: datetime | None = None,
         until: datetime | None = None,
         from_step: str | int | None = None,
@@ -366,7 +369,7 @@ class AsyncClient:
         `Job.retry`. Returns the changed jobs as they were before, or with `dry_run` the selected ones. If a
         job can't be changed, this goes on with those that don't depend on it, and then raises its error.
         """
-        filters = job_lists.Filters(state, tool, name, reason, since, until)
+        filters = job_lists.Filters(state, tool, name, reason, since, until, user)
         retry = Retry(jobs.step_text(from_step), skip_risky)
         return await self._sender.run(
             job_lists.retry_all(_scope_for_changes(session), filters, retry, dry_run=dry_run)
@@ -380,12 +383,13 @@ class AsyncClient:
         session: AsyncSession | str | None = None,
         name: str | None = None,
         reason: str | None = None,
+        user: str | None = None,
         since: datetime | None = None,
         until: datetime | None = None,
         dry_run: bool = False,
     ) -> list[JobStatus]:
         """Cancel the matching unfinished jobs, including schedules. See `retry_jobs` and `Job.cancel`."""
-        filters = job_lists.Filters(state, tool, name, reason, since, until)
+        filters = job_lists.Filters(state, tool, name, reason, since, until, user)
         return await self._sender.run(
             job_lists.end_all(_scope_for_changes(session), "cancel", filters, dry_run=dry_run)
         )
@@ -398,12 +402,13 @@ class AsyncClient:
         session: AsyncSession | str | None = None,
         name: str | None = None,
         reason: str | None = None,
+        user: str | None = None,
         since: datetime | None = None,
         until: datetime | None = None,
         dry_run: bool = False,
     ) -> list[JobStatus]:
         """Stop the matching unfinished jobs, including schedules. See `retry_jobs` and `Job.stop`."""
-        filters = job_lists.Filters(state, tool, name, reason, since, until)
+        filters = job_lists.Filters(state, tool, name, reason, since, until, user)
         return await self._sender.run(
             job_lists.end_all(_scope_for_changes(session), "stop", filters, dry_run=dry_run)
         )
@@ -427,6 +432,7 @@ class AsyncClient:
         session: AsyncSession | str | None = None,
         events: Sequence[str] = (),
         variable: str = "",
+        user: str = "",
         principal: str = "",
         tool: str = "",
         worker: str = "",
@@ -447,7 +453,8 @@ class AsyncClient:
         Returns at most `limit` events. Each event must match all the filters you pass:
 
         - `events`: event kinds, such as `VariableSet`.
-        - `principal`, `tool`: the caller and the tool that made the change. `principal` can be a glob.
+        - `user`: the principals `NAME` and `NAME/…`, such as a user, or "web/acme" for one customer.
+        - `principal`, `tool`: the exact caller and the tool that made the change. `principal` can be a glob.
         - `code`: the code identity of the worker.
         - `node`: the node that received the request.
         - `since`, `until`: a time range that includes `since` and excludes `until`.
@@ -459,6 +466,7 @@ class AsyncClient:
         """
         filters = {
             "variable": variable,
+            "user": user,
             "principal": principal,
             "tool": tool,
             "worker": worker,

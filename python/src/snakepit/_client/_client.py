@@ -319,6 +319,7 @@ class Client:
         asking: bool = False,
         name: str = "",
         reason: str = "",
+        user: str = "",
         since: datetime | None = None,
         until: datetime | None = None,
     ) -> Iterator[JobStatus]:
@@ -329,6 +330,7 @@ class Client:
 
         `name` is a pattern such as "order-*", and `reason` is text that a job's reason contains, in any case.
         `since` and `until` apply to the end of a finished job, and to the submit of an unfinished one.
+        `user` selects the jobs that `NAME` or `NAME/…` has submitted or retried, such as "web/acme".
 
         Listings leave `value` and `error` as None. Read `reason` to see why a job failed, or call
         `client.job(id).status()` to get both fields. With `arguments`, they include each job's arguments.
@@ -336,7 +338,7 @@ class Client:
         With `asking`, this is your inbox: the workflows with `questions` that your principal may answer.
         The state "blocked" selects the workflows that can't go on.
         """
-        filters = job_lists.Filters(state, tool, name, reason, since, until)
+        filters = job_lists.Filters(state, tool, name, reason, since, until, user)
         scope = _scope_for_jobs(session)
         return self._sender.pages(
             job_lists.list_jobs(scope, filters, page_size, arguments=arguments, asking=asking)
@@ -350,6 +352,7 @@ class Client:
         session: Session | str | None = None,
         name: str | None = None,
         reason: str | None = None,
+        user: str | None = None,
         since: datetime | None = None,
         until: datetime | None = None,
         from_step: str | int | None = None,
@@ -365,7 +368,7 @@ class Client:
         `Job.retry`. Returns the changed jobs as they were before, or with `dry_run` the selected ones. If a
         job can't be changed, this goes on with those that don't depend on it, and then raises its error.
         """
-        filters = job_lists.Filters(state, tool, name, reason, since, until)
+        filters = job_lists.Filters(state, tool, name, reason, since, until, user)
         retry = Retry(jobs.step_text(from_step), skip_risky)
         return self._sender.run(
             job_lists.retry_all(_scope_for_changes(session), filters, retry, dry_run=dry_run)
@@ -379,12 +382,13 @@ class Client:
         session: Session | str | None = None,
         name: str | None = None,
         reason: str | None = None,
+        user: str | None = None,
         since: datetime | None = None,
         until: datetime | None = None,
         dry_run: bool = False,
     ) -> list[JobStatus]:
         """Cancel the matching unfinished jobs, including schedules. See `retry_jobs` and `Job.cancel`."""
-        filters = job_lists.Filters(state, tool, name, reason, since, until)
+        filters = job_lists.Filters(state, tool, name, reason, since, until, user)
         return self._sender.run(
             job_lists.end_all(_scope_for_changes(session), "cancel", filters, dry_run=dry_run)
         )
@@ -397,12 +401,13 @@ class Client:
         session: Session | str | None = None,
         name: str | None = None,
         reason: str | None = None,
+        user: str | None = None,
         since: datetime | None = None,
         until: datetime | None = None,
         dry_run: bool = False,
     ) -> list[JobStatus]:
         """Stop the matching unfinished jobs, including schedules. See `retry_jobs` and `Job.stop`."""
-        filters = job_lists.Filters(state, tool, name, reason, since, until)
+        filters = job_lists.Filters(state, tool, name, reason, since, until, user)
         return self._sender.run(
             job_lists.end_all(_scope_for_changes(session), "stop", filters, dry_run=dry_run)
         )
@@ -426,6 +431,7 @@ class Client:
         session: Session | str | None = None,
         events: Sequence[str] = (),
         variable: str = "",
+        user: str = "",
         principal: str = "",
         tool: str = "",
         worker: str = "",
@@ -446,7 +452,8 @@ class Client:
         Returns at most `limit` events. Each event must match all the filters you pass:
 
         - `events`: event kinds, such as `VariableSet`.
-        - `principal`, `tool`: the caller and the tool that made the change. `principal` can be a glob.
+        - `user`: the principals `NAME` and `NAME/…`, such as a user, or "web/acme" for one customer.
+        - `principal`, `tool`: the exact caller and the tool that made the change. `principal` can be a glob.
         - `code`: the code identity of the worker.
         - `node`: the node that received the request.
         - `since`, `until`: a time range that includes `since` and excludes `until`.
@@ -458,6 +465,7 @@ class Client:
         """
         filters = {
             "variable": variable,
+            "user": user,
             "principal": principal,
             "tool": tool,
             "worker": worker,

@@ -393,11 +393,12 @@ class Session(SessionBase):
         asking: bool = False,
         name: str = "",
         reason: str = "",
+        user: str = "",
         since: datetime | None = None,
         until: datetime | None = None,
     ) -> Iterator[JobStatus]:
         """Iterate over this session's jobs, fetching pages lazily. See `Client.jobs`."""
-        filters = job_lists.Filters(state, tool, name, reason, since, until)
+        filters = job_lists.Filters(state, tool, name, reason, since, until, user)
         scope = jobs.of_session(self._scope)
         return self._sender.pages(
             job_lists.list_jobs(scope, filters, page_size, arguments=arguments, asking=asking)

@@ -370,6 +370,8 @@ class Jobs:
             submit=job.submit if with_submit else None, questions=job.journal.questions(job.submitter)
         )
         shown.MergeFrom(job.shown)
+        if job.submitter != shown.principal:
+            shown.first_principal = job.submitter
         if shown.state == "waiting":
             self._give_turns()
             shown.reason = self._why_waiting(job)

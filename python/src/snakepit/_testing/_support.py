@@ -70,7 +70,7 @@ FIELDS: Final = {
     ),
     "ParameterSpec": "name type description required default_value validation_json",
     "GetJobRequest": "session_id name wait_ms with_submit with_history with_steps with_children",
-    "ListJobsRequest": "session_id states tool page_size with_submit name reason since_ms until_ms",
+    "ListJobsRequest": "session_id states tool page_size with_submit user name reason since_ms until_ms",
     "StreamJobRequest": "session_id name offset",
     "CancelJobsRequest": "session_id names position",
     "StopJobRequest": "session_id name position",

@@ -154,6 +154,7 @@ mod tests {
                 timeout: std::time::Duration::from_secs(1),
                 is_timeout_given: true,
                 is_join_wait_given: false,
+                is_calls_since_given: false,
                 consistency: crate::input::ConsistencyArg::Linearizable,
                 output: Format::Json,
                 wide: false,

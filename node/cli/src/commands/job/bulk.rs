@@ -23,7 +23,7 @@ const RERUN_HINT: &str =
 pub(super) async fn retry(context: &Context, client: &Client, args: &RetryArgs) -> Result {
     let (selection, from) = (&args.jobs, args.from.as_deref());
     let action = from.map_or(BulkAction::Retry, |_| BulkAction::Rerun);
-    let (mut jobs, order) = find_in_order(client, selection, action).await?;
+    let (mut jobs, order) = find_in_order(context, client, selection, action).await?;
     if args.dry_run || from.is_some() {
         let plans = plan(client, jobs, args).await?;
         if args.dry_run {
@@ -128,7 +128,7 @@ pub(super) async fn end(
     } else {
         ("cancel", "cancelled")
     };
-    let (jobs, order) = find_in_order(client, &args.jobs, action).await?;
+    let (jobs, order) = find_in_order(context, client, &args.jobs, action).await?;
     if args.dry_run {
         tables::list(context, &jobs)?;
         note!(
@@ -171,11 +171,12 @@ pub(super) async fn end(
 }
 
 async fn find_in_order(
+    context: &Context,
     client: &Client,
     selection: &Selection,
     action: BulkAction,
 ) -> Result<(Vec<Job>, BulkOrder)> {
-    let jobs = selection.find(client, action).await?;
+    let jobs = selection.find(context, client, action).await?;
     let requests = Vec::from_iter(
         jobs.iter()
             .filter_map(|job| action.dependencies_request(job)),

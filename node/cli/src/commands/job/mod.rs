@@ -196,6 +196,12 @@ async fn list(context: &Context, client: &Client, args: ListArgs) -> Result {
         note!("showing only the first {limit}; filter with --state, or list all with --limit 0");
     }
     jobs.truncate(limit);
+    args.filters.note_others(context, &jobs);
+    if args.filters.selects_history() {
+        note!(
+            "finished jobs are listed only while they are retained; `snakepit log replay --event JobEnded` has all"
+        );
+    }
     if query.states == ["asking"] {
         tables::inbox(context, &jobs)?;
     } else {

@@ -6,8 +6,8 @@ use snakepit_report::format::counted;
 use snakepit_report::times::time_ms;
 
 use super::Target;
-use crate::shared::job_search;
-use crate::{Error, Result};
+use crate::shared::{job_search, user_filter};
+use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
 #[group(id = "filters")]
@@ -18,6 +18,9 @@ pub(crate) struct Filters {
     /// Only jobs for this tool
     #[arg(long, value_name = "TOOL")]
     tool: Option<String>,
+    /// Only jobs that NAME or NAME/… has submitted or retried, such as a user, or web/acme for one customer of a service
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
+    user: Option<String>,
     /// Only jobs whose name matches, such as 'order-*'
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "PATTERN")]
     name: Option<String>,
@@ -49,6 +52,7 @@ impl Filters {
             tool: self.tool.clone().unwrap_or_default(),
             node: self.node.unwrap_or_default(),
             filter: JobFilter {
+                user: self.user.clone().unwrap_or_default(),
                 name: self.name.clone().unwrap_or_default(),
                 reason: self.reason.clone().unwrap_or_default(),
                 since_ms: self.since.unwrap_or_default(),
@@ -56,6 +60,25 @@ impl Filters {
             },
             ..JobQuery::default()
         }
+    }
+
+    /// Say so if `--principal` was mistaken for a filter.
+    pub(super) fn note_others(&self, context: &Context, jobs: &[Job]) {
+        let principals = jobs.iter().map(|job| job.principal.as_str());
+        user_filter::note_others(
+            context,
+            self.user.as_deref().unwrap_or_default(),
+            "jobs",
+            principals,
+        );
+    }
+
+    /// Whether the options ask for the finished jobs of a period, which may be longer than jobs are retained.
+    pub(super) fn selects_history(&self) -> bool {
+        let is_finished =
+            |name: &String| JobState::from_name(name).is_some_and(|it| !Job::OPEN.contains(&it));
+        (self.since.is_some() || self.until.is_some())
+            && (self.state.is_empty() || self.state.iter().any(is_finished))
     }
 }
 
@@ -89,7 +112,12 @@ impl Selection {
     }
 
     /// The matching jobs.
-    pub(super) async fn find(&self, client: &Client, action: BulkAction) -> Result<Vec<Job>> {
+    pub(super) async fn find(
+        &self,
+        context: &Context,
+        client: &Client,
+        action: BulkAction,
+    ) -> Result<Vec<Job>> {
         let mut query = self.filters.query(self.session.as_deref());
         let states = action.states();
         if let Some(state) = query
@@ -107,6 +135,12 @@ impl Selection {
         }
         if query.states.is_empty() {
             query.states.push(states[0].to_owned());
+            if matches!(action, BulkAction::Retry | BulkAction::Rerun) {
+                note!(
+                    "selecting only failed jobs; --state also takes {}",
+                    states[1..].join(", ")
+                );
+            }
         }
         // In this order, a node reads only the selected period.
         query.newest_first = query.filter.since_ms > 0;
@@ -119,6 +153,7 @@ impl Selection {
                 (!job.is_open(), id.session, id.name)
             });
         }
+        self.filters.note_others(context, &jobs);
         Ok(jobs)
     }
 

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
 
+use clap::builder::NonEmptyStringValueParser;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use snakepit_client::{EventFilter, EventQuery, StoredEvent};
 use snakepit_evidence::event::{self, EventJson};
@@ -17,6 +18,7 @@ use super::printing::{self, Lines};
 use crate::input::signals::stopped;
 use crate::input::time_ms;
 use crate::output::{columns, table};
+use crate::shared::user_filter;
 use crate::{Context, Error, Result, note};
 
 /// Number of past events to print if no position is given.
@@ -55,7 +57,10 @@ pub(crate) struct Filters {
     /// Only events for this variable
     #[arg(long, value_name = "NAME")]
     variable: Option<String>,
-    /// Only events caused by this principal; may be a pattern such as `web/staff-*`
+    /// Only events caused by NAME or NAME/…, such as a user, or web/acme for one customer of a service
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
+    user: Option<String>,
+    /// Only events caused by exactly this principal; may be a pattern such as `web/staff-*`
     #[arg(long, value_name = "NAME")]
     principal: Option<String>,
     /// Only calls to this tool, and the changes they made
@@ -79,13 +84,16 @@ pub(crate) struct Filters {
     /// Only this tool call, and the changes it made
     #[arg(long, value_name = "ID")]
     call: Option<String>,
-    /// Only events caused by this request
+    /// Only events caused by the request with this id
     #[arg(long, value_name = "ID")]
     request: Option<String>,
+    /// Only events of the HTTP writes, calls and submits that had this idempotency key
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "KEY")]
+    idempotency_key: Option<String>,
 }
 
 impl Filters {
-    /// Convert the options into a filter, and check it.
+    /// Convert the options into a filter, check it, and say what it leaves out.
     pub fn filter(self) -> Result<EventFilter> {
         let filter = EventFilter {
             events: self.events,
@@ -99,9 +107,33 @@ impl Filters {
             call_id: self.call.unwrap_or_default(),
             request_id: self.request.unwrap_or_default(),
             code: self.code.unwrap_or_default(),
+            user: self.user.unwrap_or_default(),
+            idempotency_key: self.idempotency_key.unwrap_or_default(),
         };
         filter::check(&filter).map_err(Error::usage)?;
+        note_omissions(&filter);
         Ok(filter)
+    }
+}
+
+/// Say what a filter leaves out that its user may expect.
+fn note_omissions(wanted: &EventFilter) {
+    user_filter::note_pattern(&wanted.user);
+    if filter::has_exact_principal(wanted) {
+        let name = &wanted.principal;
+        note!("--principal selects only this exact name; --user {name} also selects {name}/…");
+    }
+    let kinds = filter::omitted_kinds(wanted);
+    if !kinds.is_empty() {
+        note!(
+            "similar events are left out; to include them, add --event {}",
+            kinds.join(" --event ")
+        );
+    }
+    if !wanted.idempotency_key.is_empty() {
+        note!(
+            "a key selects its request's own events; --call ID shows what its tool changed, and `snakepit job show` how its job ended"
+        );
     }
 }
 
@@ -150,7 +182,15 @@ pub(super) async fn tail(context: &Context, args: Tail) -> Result {
     query.from = match args.from {
         Some(from) => from,
         None if args.cursor.is_some() || query.filter.since_ms > 0 => 1,
-        None => (client.status().await?.position + 1).saturating_sub(PAST_EVENTS),
+        None => {
+            let from = (client.status().await?.position + 1).saturating_sub(PAST_EVENTS);
+            if from > 1 && !(query.session.is_empty() && filter::is_open(&query.filter)) {
+                note!(
+                    "searching only the log's last {PAST_EVENTS} events and new ones; --since or --from reaches further back"
+                );
+            }
+            from
+        }
     };
     if let Some(path) = &args.cursor {
         cursor::resume(path, &mut query)?;
@@ -181,7 +221,13 @@ pub(super) async fn replay(context: &Context, selection: EventOptions) -> Result
     query.with_calls = true;
     let mut events = source.events(query.clone())?.peekable();
     let is_empty = Pin::new(&mut events).peek().await.is_none();
+    let has_request = !query.filter.request_id.is_empty();
     print_events(context, Box::pin(events), query).await?;
+    if is_empty && has_request {
+        note!(
+            "--request takes a request id; to search for an idempotency key, use --idempotency-key"
+        );
+    }
     if let Some(session) = session.filter(|_| is_empty) {
         explain_missing(&source, session).await?;
     }

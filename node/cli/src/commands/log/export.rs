@@ -71,6 +71,11 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
                 .hint("pass one with --out FILE"));
         }
     };
+    if !query.session.is_empty() {
+        note!(
+            "a session's export leaves out batches of ordinary calls; `snakepit log replay` includes them"
+        );
+    }
     let warning = Arc::new(Once::new());
     printing::json_lines(source.events(query.clone())?, move |stored, lines| {
         let mut event = decode_whole(stored)?;

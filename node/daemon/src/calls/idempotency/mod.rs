@@ -13,6 +13,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use snakepit_client::idempotency::call_prefix;
 use snakepit_machine::{
     Answer, Body, HoldCallKey, JobRows as _, Payload, RowsExt as _, attempt_of,
 };
@@ -62,11 +63,6 @@ impl RoundIds {
             start,
         }
     }
-}
-
-/// The prefix of a key's request ids.
-fn hash_key(key: &str) -> String {
-    format!("once:{}", blake3::hash(key.as_bytes()).to_hex())
 }
 
 /// The error for a key that was already used for a different call.
@@ -168,7 +164,7 @@ impl Router {
     async fn key_prefix(&self, call: &ToolCall) -> Result<String, Failure> {
         // The first release didn't scope keys to principals. If the log has a call that this principal made under the
         // unscoped key, keep using that prefix.
-        let legacy_prefix = hash_key(&call.idempotency_key);
+        let legacy_prefix = call_prefix(&call.idempotency_key, None);
         let first = RoundIds::new(&legacy_prefix, 1);
         if let Some(Answer::CallStarted { position, .. }) =
             self.journal.find_answer_locally(call, &first.start).await?
@@ -177,8 +173,10 @@ impl Router {
             return Ok(legacy_prefix);
         }
         // Scope the key to the principal, or one user could fetch another's response.
-        let scoped_key = format!("{}\n{}", call.principal.name, call.idempotency_key);
-        Ok(hash_key(&scoped_key))
+        Ok(call_prefix(
+            &call.idempotency_key,
+            Some(&call.principal.name),
+        ))
     }
 
     /// Whether a call has an idempotency key under which a direct call has already started.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use prost::Message;
+use snakepit_client::idempotency::{HTTP_PREFIX, http_name, stable_hash};
 use snakepit_machine::ID_BYTES_MAX;
 use snakepit_proto::headers;
 
@@ -12,7 +13,6 @@ use super::etag::EtagCodec;
 use super::problem::Problem;
 use super::{Api, Result, request_id};
 use crate::failure::{ErrorKind, Failure, check_length};
-use crate::jobs::stable_hash;
 use crate::services::{Method, Reply, Scope};
 use crate::web::client::WebClient;
 use crate::web::random_id;
@@ -91,7 +91,7 @@ impl Caller {
             headers::text(&caller.request_headers, headers::PRINCIPAL).map_err(Failure::from)?;
         caller.key = Some(IdempotencyKey {
             text: text.to_owned(),
-            id: stable_hash(&[text, user, &principal.unwrap_or_default()].map(str::as_bytes)),
+            id: http_name(text, user, &principal.unwrap_or_default()),
         });
         Ok(caller)
     }
@@ -159,7 +159,7 @@ impl Caller {
         handle: impl Fn(Scope, M) -> F,
     ) -> Result<T> {
         self.client.headers.remove(headers::CONSISTENCY);
-        let (prefix, handle) = (&format!("http:{}", self.idempotent_name()), &handle);
+        let (prefix, handle) = (&format!("{HTTP_PREFIX}{}", self.idempotent_name()), &handle);
         let value_bytes_max = self.api.node.replica.settings.limits.value_bytes_max;
         // With an idempotency key, the request id also depends on the write's content; see `request_id`.
         let content_digests = |_| {

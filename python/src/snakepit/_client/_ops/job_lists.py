@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from datetime import datetime
 from fnmatch import fnmatchcase
 from typing import Final, Literal
 
 from snakepit._client._ops import jobs
 from snakepit._client._ops.jobs import OPEN, STATES, Address, JobStatus
-from snakepit._client._ops.log import filter_ms
+from snakepit._client._ops.log import filter_ms, is_user
 from snakepit._client._ops.retries import RetriedJobs, Retry
 from snakepit._client._scope import Call, Page, Scope, Steps, all_items
 from snakepit._proto import session_v1_pb2 as pb
@@ -36,6 +36,7 @@ class Filters:
     reason: str | None
     since: datetime | None
     until: datetime | None
+    user: str | None
 
     @property
     def states(self) -> list[str]:
@@ -61,6 +62,7 @@ def list_jobs(
         session_id=scope.session_id,
         states=states,
         tool=filters.tool or "",
+        user=filters.user or "",
         name=filters.name or "",
         reason=filters.reason or "",
         since_ms=filter_ms(filters.since),
@@ -70,7 +72,9 @@ def list_jobs(
     )
 
     def read(page: pb.ListJobsResponse) -> list[JobStatus]:
-        return [jobs.listed(job) for job in page.jobs if page.filtered or _matches(request, job)]
+        # Nodes before 0.9.0 ignore `user`, and still answer `filtered`.
+        found = (job for job in page.jobs if is_user(request.user, job.principal, job.first_principal))
+        return [jobs.listed(job) for job in found if page.filtered or _matches(request, job)]
 
     return scope.pages(_methods.LIST_JOBS, request, read)
 
@@ -156,7 +160,7 @@ def _change_all(
 
 
 def _select(scope: Scope, action: Action, filters: Filters, from_step: str) -> Steps[list[JobStatus]]:
-    given = (filters.state, filters.tool, filters.name, filters.reason, filters.since, filters.until)
+    given = [getattr(filters, field.name) for field in fields(filters)]
     states: Sequence[str] = _END_STATES
     if action == "retry":
         states = _RERUN_STATES if from_step else _RETRY_STATES

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use snakepit_client::sender_filter::is_user;
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_proto::cluster::ListCallsRequest;
 
@@ -120,6 +121,9 @@ pub(super) async fn call(
 pub(super) struct ListQuery {
     #[serde(default)]
     tool: String,
+    /// Only calls by `NAME` or `NAME/…`.
+    #[serde(default)]
+    user: String,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -146,11 +150,13 @@ pub(super) struct RunningCall {
 
 pub(super) async fn list(
     caller: Caller,
-    ListQuery { tool }: ListQuery,
+    ListQuery { tool, user }: ListQuery,
     (): (),
 ) -> Result<Json<RunningCalls>> {
     let listing = caller.read(ListCallsRequest { tool }, list_calls).await?;
-    let calls = listing.calls.into_iter().map(|call| RunningCall {
+    let calls = listing.calls.into_iter();
+    let calls = calls.filter(|call| is_user(&user, &call.principal));
+    let calls = calls.map(|call| RunningCall {
         call_id: call.call_id,
         tool: call.tool,
         session: non_default(call.session_id),

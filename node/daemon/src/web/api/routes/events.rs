@@ -73,8 +73,12 @@ macro_rules! with_filter {
             /// Event kinds, such as `VariableSet`.
             event: Vec<String>,
             variable: String,
-            /// A name, or a pattern such as `web/staff-*`.
+            /// An exact name, or a pattern such as `web/staff-*`.
             principal: String,
+            /// Selects the principals `NAME` and `NAME/…`: a user, or with `web/acme` one customer of a service.
+            user: String,
+            /// Selects the events of the writes, calls and submits that had this `Idempotency-Key`.
+            idempotency_key: String,
             tool: String,
             call_id: String,
             /// Code identity of the worker.
@@ -88,6 +92,8 @@ macro_rules! with_filter {
                     events: self.event.clone(),
                     variable: self.variable.clone(),
                     principal: self.principal.clone(),
+                    user: self.user.clone(),
+                    idempotency_key: self.idempotency_key.clone(),
                     tool: self.tool.clone(),
                     call_id: self.call_id.clone(),
                     code: self.code.clone(),

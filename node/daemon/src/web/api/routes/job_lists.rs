@@ -34,6 +34,9 @@ macro_rules! with_filters {
             #[serde(default)]
             tool: String,
             $($fields)*
+            /// Only jobs that `NAME` or `NAME/…` has submitted or retried.
+            #[schemars(length(min = 1))]
+            user: Option<String>,
             /// A pattern for the job's name, such as `order-*`.
             #[serde(default)]
             name: String,
@@ -48,7 +51,14 @@ macro_rules! with_filters {
 
         impl $name {
             fn take_filters(&mut self) -> Result<ListJobsRequest> {
+                // An unset variable in a script must not select everybody's jobs.
+                if self.user.as_deref() == Some("") {
+                    return Err(Problem::invalid(
+                        "user is empty; hint: omit it to select the jobs of all users",
+                    ));
+                }
                 Ok(ListJobsRequest {
+                    user: self.user.take().unwrap_or_default(),
                     session_id: self.session.take().unwrap_or_default(),
                     states: take(&mut self.state),
                     tool: take(&mut self.tool),

@@ -1,0 +1,41 @@
+//! Notes for commands in which `--user` is the filter, and `--principal` only names the caller.
+
+use snakepit_client::sender_filter::is_user;
+
+use crate::{Context, note};
+
+/// Say so if `--user` looks like a pattern.
+pub(crate) fn note_pattern(user: &str) {
+    if user.contains(['*', '?']) || user.ends_with('/') {
+        note!("--user takes a name, not a pattern\nhint: --user web selects web and web/…");
+    }
+}
+
+/// Say so if the command line has `--principal` but no `--user`, and the selected `things` include somebody else's.
+pub(crate) fn note_others<'a>(
+    context: &Context,
+    user: &str,
+    things: &str,
+    principals: impl IntoIterator<Item = &'a str>,
+) {
+    note_pattern(user);
+    let Some(name) = context
+        .globals
+        .principal
+        .as_deref()
+        .filter(|_| user.is_empty())
+    else {
+        return;
+    };
+    let own = match context.token_user() {
+        Some(user) if name.is_empty() => user,
+        Some(user) => format!("{user}/{name}"),
+        None => name.to_owned(),
+    };
+    let mut principals = principals.into_iter();
+    if let Some(other) = principals.find(|it| !it.is_empty() && !is_user(&own, it)) {
+        note!(
+            "warning: --principal sets your name and is not a filter, so this includes the {things} of others, such as {other}\nhint: to select one user's {things}, use --user NAME"
+        );
+    }
+}

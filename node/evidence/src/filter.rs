@@ -393,6 +393,51 @@ mod tests {
     }
 
     #[test]
+    fn an_event_of_every_kind_is_found_by_its_sender_and_time() {
+        let folder = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../proto/golden/events/full"
+        );
+        let mut missing = Payload::NAMES.to_vec();
+        for file in std::fs::read_dir(folder).unwrap() {
+            let hex = std::fs::read_to_string(file.unwrap().path())
+                .unwrap()
+                .replace('\n', "");
+            let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+            let bytes = Vec::from_iter((0..hex.len()).step_by(2).map(byte));
+            let mut recorded = event(snakepit_proto::events::decode(&bytes).unwrap().payload);
+            recorded.principal.name = "ada/support".into();
+            if let Payload::CallsRecorded(batch) = &mut recorded.payload {
+                for call in &mut batch.calls {
+                    call.principal = "ada/support".into();
+                }
+            }
+            let kind = recorded.payload.name();
+            missing.retain(|other| *other != kind);
+            for (user, principal, node, since_ms, expected) in [
+                ("ada", "", 2, 1_000, true),
+                ("ada/support", "ada/*", 0, 0, true),
+                ("ad", "", 0, 0, false),
+                ("", "ada", 0, 0, false),
+                ("ada", "", 1, 0, false),
+                ("ada", "", 0, 1_001, false),
+            ] {
+                let filter = EventFilter {
+                    events: vec![kind.into()],
+                    user: user.into(),
+                    principal: principal.into(),
+                    request_id: "r".into(),
+                    node,
+                    since_ms,
+                    ..Default::default()
+                };
+                assert_eq!(passes(&filter, &recorded), expected, "{filter:?}");
+            }
+        }
+        assert!(missing.is_empty(), "{missing:?}");
+    }
+
+    #[test]
     fn filters_that_match_nothing_are_rejected() {
         let unknown = EventFilter {
             events: vec!["variable_set".into()],

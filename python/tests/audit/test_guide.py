@@ -10,12 +10,15 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 
 from snakepit import LocalCluster, connect, errors
+from tests.api.client import Api
 from tests.audit import payout_tools
 from tests.audit.commands import Cli, put_all
 from tests.deploy.projects import Deployer, version
@@ -50,7 +53,8 @@ def test_questions(tmp_path: Path, examples: list[Block]) -> None:
     }
     with running(deployer, 1) as cluster:
         cli, release = Cli(cluster.endpoints[0]), deployer.deploy(project)
-        with connect(cli.add_user("web"), principal="ann") as web:
+        service = cli.add_user("web")
+        with connect(service, principal="ann") as web:
             web.create_session("case-2").submit("payout", account="DE1", amount=50).result()
             session = web.create_session("case-1")
             job = session.submit("payout", job_name="pay", account="DE2", amount=200)
@@ -68,10 +72,23 @@ def test_questions(tmp_path: Path, examples: list[Block]) -> None:
         # After two more deploys, only the log knows the first release.
         for number in range(2):
             deployer.deploy(project | {"app.py": f"{source}# {number}\n"})
+        with connect(service, principal="acme") as acme:
+            order = acme.create_session("case-3").submit(
+                "payout", job_name="order-7", account="DE3", amount=300
+            )
+            wait_until(lambda: "approved" in order.status().reason)
+        api = Api.of(cluster).having(authorization=f"Bearer {urlsplit(service).username}")
+        api = api.having(x_snakepit_principal="acme", idempotency_key="pay-1001")
+        api("PUT variable", {"value": 40}, session="case-3", name="paid")
+        with connect(cli.add_user("ann"), principal="support") as ann:
+            ann.session("case-3")["credit"] = 9000
+        # The guide's Tuesday is today.
+        first, last = (f"{datetime.now(UTC) + timedelta(days):%Y-%m-%d}" for days in (-1, 2))
 
         variables = environment(cli.add_user("audit", "--role", "auditor"))
         for command in (command for block in examples for command in commands(block.text)):
-            shell = ["bash", "-o", "pipefail", "-c", command.text]
+            text = command.text.replace("2026-11-24", first).replace("2026-11-25", last)
+            shell = ["bash", "-o", "pipefail", "-c", text]
             output = subprocess.check_output(shell, cwd=tmp_path, env=variables, text=True)
             print(output)
             command.check(output)

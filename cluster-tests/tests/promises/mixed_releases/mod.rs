@@ -5,6 +5,7 @@
 
 mod consensus;
 mod external_workers;
+mod searches;
 mod workflows;
 
 use std::fs;

@@ -86,9 +86,15 @@ fn field_errors(
 ) -> String {
     let mut problems = Vec::new();
     for (field, value) in fields {
-        let single = serde_json::Map::from_iter([(field.clone(), value)]);
-        if let Err(error) = serde_json::from_value::<PoolSettings>(single.into()) {
-            problems.push(format!("{field}: {error}"));
+        match value {
+            serde_json::Value::Object(schedules) if field == "schedules" => {
+                problems.extend(
+                    schedules
+                        .iter()
+                        .filter_map(|(name, entry)| schedule_error(name, entry)),
+                );
+            }
+            value => problems.extend(field_error(&field, value).map(|it| format!("{field}: {it}"))),
         }
     }
     if problems.is_empty() {
@@ -98,9 +104,47 @@ fn field_errors(
     }
 }
 
+fn field_error(field: &str, value: serde_json::Value) -> Option<serde_json::Error> {
+    let single = serde_json::Map::from_iter([(field.to_owned(), value)]);
+    serde_json::from_value::<PoolSettings>(single.into()).err()
+}
+
+fn schedule_error(name: &str, entry: &serde_json::Value) -> Option<String> {
+    let error = field_error("schedules", serde_json::json!({ name: entry }))?;
+    let zone_keys = ["timezone", "time_zone", "tz", "zone"];
+    let advice = if zone_keys.iter().any(|key| entry.get(*key).is_some()) {
+        "; the time zone goes at the end of `cron`"
+    } else if !entry.is_object() && field_error(name, entry.clone()).is_none() {
+        "; this is a setting of the pool, so move it above the table of schedules"
+    } else {
+        ""
+    };
+    Some(format!("schedules.{name}: {error}{advice}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_error_of_a_schedule_has_its_name() {
+        for (entry, start, advice) in [
+            (r#""a": {"tool": "t"}"#, "schedules.a: ", "`cron`"),
+            (
+                r#""a": {"tool": "t", "cron": "@daily", "timezone": "UTC"}"#,
+                "schedules.a: ",
+                "at the end of `cron`",
+            ),
+            (r#""size": 2"#, "schedules.size: ", "move it above"),
+        ] {
+            let definition = format!(r#"{{"adapter": "a", "schedules": {{{entry}}}}}"#);
+            let error = parse_pool("p", &definition).unwrap_err();
+            assert!(
+                error.starts_with(start) && error.contains(advice),
+                "{error}"
+            );
+        }
+    }
 
     #[test]
     fn definitions_are_checked() {

@@ -112,6 +112,10 @@ def writes_elsewhere():
     connect().session("other")["x"] = 1
 
 
+def creates_a_session():
+    connect().create_session("other")
+
+
 def names_a_cluster():
     connect("unix:/nonexistent/snakepit.sock").ping()
 
@@ -142,6 +146,7 @@ def never_waits():
         (starts_a_process, "subprocess.Popen"),
         (watches, "WatchVariables"),
         (writes_elsewhere, "another session"),
+        (creates_a_session, "create the other session in a step"),
         (names_a_cluster, "own endpoints"),
         (changes_a_list, "changes an argument"),
         (never_waits, "journal_entries_max"),

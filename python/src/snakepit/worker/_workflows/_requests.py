@@ -124,6 +124,12 @@ class Requests:
             self._engine.block(
                 problem, "retry the job without from_step, which only an admin's client may use"
             )
+        if method.name == "InitializeSession" and not is_own:
+            self._engine.block(
+                problem,
+                "submit the child to the workflow's own session, or create the other session in a step, "
+                "where connect() has the worker's rights, not the caller's",
+            )
         if is_own:
             self._engine.block(problem, "move that into a step")
         return self._engine.block(

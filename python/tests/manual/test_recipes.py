@@ -174,6 +174,7 @@ def test_a_webhook_arrives_early_and_twice(client, session, recipes, effects):
     wait_until(lambda: len(lines(effects / "render")) == 2)
     recipes.on_webhook(client, *lines(effects / "render")[1].split(), "third")
     assert job.result(timeout_s=WAIT_S) == "third"
+    assert not [name for name in session.keys() if name.startswith("video-")]  # noqa: SIM118
 
 
 def test_each_request_gets_its_reply(session, recipes):

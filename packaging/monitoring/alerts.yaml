@@ -223,6 +223,30 @@ groups:
           summary: "{{ $value }} workflows in {{ $labels.job }} are blocked; roll back the release, or deploy a fix"
           runbook: docs/operations/operating.md#workflows-are-blocked
 
+      # Do schedules run?
+      - alert: SnakepitScheduleOverdue
+        expr: max by (job, pool, schedule) (snakepit_schedule_overdue_seconds) > 600
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Schedule {{ $labels.schedule }} of pool {{ $labels.pool }} in {{ $labels.job }} is {{ $value | humanizeDuration }} overdue"
+          runbook: docs/operations/operating.md#a-schedule-is-overdue-or-has-failed
+      - alert: SnakepitScheduleFailed
+        # One failure is enough. It shows no increase if it precedes the first scrape of a new tool or a restarted node.
+        expr: >-
+          max by (job, pool, schedule, tool) (snakepit_schedule_overdue_seconds)
+          and on (job, tool) (
+            increase(snakepit_jobs_ended_total{outcome="failed"}[15m]) > 0
+            or (snakepit_jobs_ended_total{outcome="failed"} > 0
+              unless last_over_time(snakepit_jobs_ended_total{outcome="failed"}[1d] offset 15m))
+            or (snakepit_jobs_ended_total{outcome="failed"} > 0
+              and on (job, instance) time() - process_start_time_seconds < 15 * 60)
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: "A job of tool {{ $labels.tool }}, which schedule {{ $labels.schedule }} of pool {{ $labels.pool }} runs, has failed in {{ $labels.job }}"
+          runbook: docs/operations/operating.md#a-schedule-is-overdue-or-has-failed
+
       # Is the upgrade complete?
       - alert: SnakepitUpgradeIncomplete
         expr: count by (job) (count by (job, version) (snakepit_build_info)) > 1

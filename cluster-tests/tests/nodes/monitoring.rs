@@ -37,6 +37,9 @@ async fn nodes_serve_the_metrics_of_alerts_and_dashboard() {
     let client = cluster.client_of(1);
     let killed = client.control_workers(WorkerAction::Kill, "", "default");
     killed.await.unwrap();
+    let schedules = json!({"rare": {"tool": "echo", "cron": "0 0 29 2 *"}});
+    let pool = json!({"adapter": "none", "size": 0, "schedules": schedules}).to_string();
+    client.put_pool("scheduled", &pool, 0, false).await.unwrap();
     let folder = programs::crate_dir().join("../packaging/monitoring");
     for file in ["alerts.yaml", "dashboard.json"] {
         let text = fs::read_to_string(folder.join(file)).unwrap();

@@ -50,6 +50,10 @@ fn warning(limit: &LimitUsage) -> Warning {
             "open jobs in one session",
             or_raise("add workers, cancel jobs, spread them over more sessions"),
         ),
+        "variables_per_session" => (
+            "variables in the session of a pool's schedules",
+            or_raise("delete those that runs have left in the session schedules:POOL"),
+        ),
         "watches" => (
             "watches on one node",
             or_raise("spread the clients over more nodes"),

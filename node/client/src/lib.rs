@@ -72,7 +72,7 @@ pub use relay::Reached;
 pub use releases::{JobEffect, STRICT_ROLLOUT, rollout_seed, rollout_warnings};
 pub use response::{Indexed, Page};
 pub use resumable::ItemStream;
-pub use schedules::{DeclaredSchedule, ScheduleState};
+pub use schedules::{DeclaredSchedule, ScheduleState, explain_pause};
 pub use session::{NewSession, Session, SessionQuery};
 pub use stream::{Chunk, ChunkStream};
 pub use tool::{CallAnswer, CallRequest, StreamPosition};

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
+use serde_json::Value as Json;
 use snakepit_proto::cluster::Pool;
 use snakepit_proto::tools::ANY_TOOL;
-use snakepit_schedule::session::{self, Cursor};
+use snakepit_schedule::session::{self, Cursor, Dropped};
 use snakepit_schedule::{Declaration, Schedule};
 
 use crate::client::Client;
@@ -50,6 +51,10 @@ pub struct DeclaredSchedule {
     pub last_state: String,
     /// Whether the pool's workers are known to lack its tool.
     pub lacks_tool: bool,
+    /// The due times that it has dropped recently.
+    pub dropped: Option<Dropped>,
+    /// Why it is paused, if its variable has another value than `true`.
+    pub pause_note: Option<String>,
 }
 
 impl DeclaredSchedule {
@@ -71,6 +76,23 @@ impl DeclaredSchedule {
             session::id(pool)
         )
     }
+}
+
+fn pauses(value: &Json) -> bool {
+    *value != false && !value.as_str().is_some_and(session::means_false)
+}
+
+/// Explains a variable that pauses a schedule without being `true`, as `0` and `"off"` do.
+pub fn explain_pause(session_id: &str, variable: &str, value: &Json) -> Option<String> {
+    let is_pause = session_id.starts_with(&session::id(""))
+        && variable.ends_with(&session::pause_variable(""));
+    let is_true = *value == true
+        || value
+            .as_str()
+            .is_some_and(|it| it.eq_ignore_ascii_case("true"));
+    (is_pause && pauses(value) && !is_true).then(|| {
+        format!("{variable} is {value}, and any value but false pauses a schedule; to resume it, run `snakepit var rm {variable} --session {session_id}`")
+    })
 }
 
 impl Client {
@@ -108,8 +130,8 @@ impl Client {
         let describe = |(name, schedule): (String, Schedule)| {
             let cursor = value(session::cursor_variable(&name)).unwrap_or_default();
             let cursor: Cursor = serde_json::from_value(cursor).unwrap_or_default();
-            let is_paused = value(session::pause_variable(&name))
-                .is_some_and(|it| it != false && !it.as_str().is_some_and(session::means_false));
+            let pause = value(session::pause_variable(&name));
+            let is_paused = pause.as_ref().is_some_and(pauses);
             let has_started = cursor.cron == schedule.expression();
             let next_run_ms =
                 schedule.next_run_ms(if has_started { cursor.after_ms } else { now_ms });
@@ -124,12 +146,16 @@ impl Client {
             };
             DeclaredSchedule {
                 pool: pool.name.clone(),
+                pause_note: pause.and_then(|it| {
+                    explain_pause(&session_id, &session::pause_variable(&name), &it)
+                }),
                 name,
                 state,
                 next_run_ms: next_run_ms.filter(|_| !is_dev && !is_paused),
                 last_job: (!cursor.last_job.is_empty())
                     .then(|| JobId::new(&cursor.last_job, &session_id)),
                 last_state: cursor.last_state,
+                dropped: cursor.dropped,
                 lacks_tool: !pool.tools.is_empty()
                     && !pool
                         .tools

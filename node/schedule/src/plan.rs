@@ -17,7 +17,10 @@ use snakepit_machine::{
 
 use crate::cron;
 use crate::declaration::{Declaration, Schedule, Schedules};
-use crate::session::{self, Cursor, DECLARED_VARIABLE, SEED_KEY};
+use crate::session::{self, Cursor, DECLARED_VARIABLE, Dropped, SEED_KEY};
+
+/// A cursor keeps its dropped times for `doctor` until the first run after this long.
+const DROPPED_KEPT_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// What a plan depends on besides the rows.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +33,22 @@ pub struct Tick<'a> {
     pub seed: &'a str,
 }
 
+/// A command to propose.
+#[derive(Debug, PartialEq)]
+pub struct Planned {
+    /// The command.
+    pub body: Body,
+    /// The due times that are dropped if it takes effect, with the names of their schedules.
+    pub dropped: Vec<(String, Dropped)>,
+}
+
+impl From<Body> for Planned {
+    fn from(body: Body) -> Self {
+        let dropped = Vec::new();
+        Self { body, dropped }
+    }
+}
+
 /// Returns the commands to propose as [`session::principal`]. They are independent, and a rejected one needs no handling
 /// but the next plan. `is_serial` says whether a tool is serial, if any worker has it.
 pub fn plan(
@@ -37,12 +56,16 @@ pub fn plan(
     pool: &PoolRow,
     tick: Tick<'_>,
     is_serial: &dyn Fn(&str) -> Option<bool>,
-) -> Result<Vec<Body>, RowsError> {
+) -> Result<Vec<Planned>, RowsError> {
     let declaration = Declaration::read(&pool.definition_json);
     let needs_session = !declaration.schedules.is_empty();
     let session = match rows.session(&session::id(&pool.name))? {
         Some(session) if rows.is_alive(&*session, tick.now_ms)? => session,
-        _ if needs_session => return Ok(vec![session::create(&pool.name, tick.seed, tick.ttl_ms)]),
+        _ if needs_session => {
+            return Ok(vec![
+                session::create(&pool.name, tick.seed, tick.ttl_ms).into(),
+            ]);
+        }
         _ => return Ok(Vec::new()),
     };
     if session::is_ordinary(&session) {
@@ -59,15 +82,15 @@ pub fn plan(
         now_ms: tick.now_ms,
         is_serial,
     };
-    let mut commands = Vec::from_iter(planner.reconcile(&schedules)?);
-    if commands.is_empty() {
-        for (name, schedule) in &schedules {
+    let (mut commands, restarting) = planner.reconcile(&schedules)?;
+    for (name, schedule) in &schedules {
+        if !restarting.contains(name) {
             commands.extend(planner.advance(name, schedule)?);
         }
     }
     if needs_session && session.wants_touch(tick.now_ms) {
         let session_id = session.id.clone();
-        commands.push(Body::TouchSession(TouchSession { session_id }));
+        commands.push(Body::TouchSession(TouchSession { session_id }).into());
     }
     Ok(commands)
 }
@@ -120,21 +143,52 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Records which schedules are declared, and starts the cursors of new and changed ones.
-    fn reconcile(&self, schedules: &Schedules) -> Result<Option<Body>, RowsError> {
+    /// Records which schedules are declared, and starts the cursors of new and changed ones. Also returns the names of
+    /// those, because they can't advance yet.
+    fn reconcile(&self, schedules: &Schedules) -> Result<(Vec<Planned>, Vec<String>), RowsError> {
+        let all = Vec::from_iter(schedules.keys().cloned());
+        let (together, restarting) = self.reconcile_only(schedules, &all)?;
+        let Some(together) = together else {
+            return Ok((Vec::new(), restarting));
+        };
+        // A cursor that can't be written, as in a full session, fails the whole commit. So its parts follow separately,
+        // beginning with the removals. They are rejected as conflicts if it succeeds.
+        let mut commands = vec![together];
+        for names in std::iter::once(&all[..0]).chain(restarting.chunks(1)) {
+            let (part, _) = self.reconcile_only(schedules, names)?;
+            // If this is all that the first commit does, it would only repeat that.
+            commands.extend(part.filter(|_| names.len() < restarting.len()));
+        }
+        Ok((commands, restarting))
+    }
+
+    /// One commit that records the removals, and starts those of `names` that need it. Also returns their names.
+    fn reconcile_only(
+        &self,
+        schedules: &Schedules,
+        names: &[String],
+    ) -> Result<(Option<Planned>, Vec<String>), RowsError> {
         let mut commit = self.begin();
         let (declared, _) = self.read(&mut commit, DECLARED_VARIABLE)?;
         let declared: Option<BTreeSet<String>> = parse(declared);
         let is_wiped = declared.is_none() && self.session.updates > 0;
         let declared = declared.unwrap_or_default();
-        for (name, schedule) in schedules {
+        let (mut restarting, mut dropped) = (Vec::new(), Vec::new());
+        for name in names {
             let (value, version) = self.read(&mut commit, &session::cursor_variable(name))?;
             let stored: Option<Cursor> = parse(value);
             let is_intact = stored.as_ref().is_some_and(|it| it.version == version);
-            let (mut cursor, cron) = (stored.unwrap_or_default(), schedule.expression());
+            let (mut cursor, cron) = (stored.unwrap_or_default(), schedules[name].expression());
             let is_known = declared.contains(name);
             if is_intact && is_known && cursor.cron == cron {
                 continue;
+            }
+            if is_intact
+                && is_known
+                && let Some(times) = self.dropped_by_change(name)?
+            {
+                cursor.dropped = Some(times.clone());
+                dropped.push((name.clone(), times));
             }
             cursor.after_ms = if is_intact {
                 cursor.after_ms.max(self.pool.updated_ms)
@@ -146,25 +200,49 @@ impl Planner<'_> {
             };
             (cursor.cron, cursor.version) = (cron, version);
             commit.changes.push(set_cursor(name, cursor));
+            restarting.push(name.clone());
         }
-        if !declared.iter().eq(schedules.keys()) {
-            let names = json!(Vec::from_iter(schedules.keys())).to_string();
-            commit
-                .changes
-                .push(set(DECLARED_VARIABLE.into(), Value::List(names)));
+        for name in declared.iter().filter(|it| !schedules.contains_key(*it)) {
+            dropped.extend(self.dropped_by_change(name)?.map(|it| (name.clone(), it)));
         }
-        Ok((!commit.changes.is_empty()).then_some(Body::Commit(commit)))
+        // After a wipe, a schedule that is left for a later commit must not pass for a new one, or it could repeat a run.
+        let is_declared =
+            |name: &&String| is_wiped || declared.contains(*name) || restarting.contains(*name);
+        let listed = Vec::from_iter(schedules.keys().filter(is_declared));
+        if !declared.iter().eq(listed.iter().copied()) {
+            let list = Value::List(json!(listed).to_string());
+            commit.changes.push(set(DECLARED_VARIABLE.into(), list));
+        }
+        let has_changes = !commit.changes.is_empty();
+        let body = Body::Commit(commit);
+        Ok((has_changes.then_some(Planned { body, dropped }), restarting))
+    }
+
+    /// The times that were still waiting to run when a schedule was changed or removed.
+    fn dropped_by_change(&self, name: &str) -> Result<Option<Dropped>, RowsError> {
+        let value = |variable: String| -> Result<Option<Value>, RowsError> {
+            let row = self.rows.variable_named(&self.session.id, &variable)?;
+            Ok(row.map(|row| row.value.clone()))
+        };
+        if value(session::pause_variable(name))?
+            .as_ref()
+            .is_some_and(session::pauses)
+        {
+            return Ok(None);
+        }
+        let cursor: Option<Cursor> = parse(value(session::cursor_variable(name))?);
+        Ok(cursor.and_then(|it| {
+            let after_ms = it.after_ms.max(self.pool.created_ms);
+            Dropped::between(&it.cron, after_ms, self.pool.updated_ms, self.now_ms)
+        }))
     }
 
     /// Records how a schedule's last run has ended, and submits or skips the run that is due.
-    fn advance(&self, name: &str, schedule: &Schedule) -> Result<Option<Body>, RowsError> {
+    fn advance(&self, name: &str, schedule: &Schedule) -> Result<Option<Planned>, RowsError> {
         let mut commit = self.begin();
         self.read(&mut commit, DECLARED_VARIABLE)?;
         let (pause, _) = self.read(&mut commit, &session::pause_variable(name))?;
-        let is_paused = pause.is_some_and(|value| match value {
-            Value::String(text) => !session::means_false(&text),
-            value => value != Value::Boolean(false),
-        });
+        let is_paused = pause.as_ref().is_some_and(session::pauses);
         let (value, _) = self.read(&mut commit, &session::cursor_variable(name))?;
         let Some(stored) = parse::<Cursor>(value) else {
             return Ok(None);
@@ -184,28 +262,35 @@ impl Planner<'_> {
             None => {}
         }
         let must_wait = cursor.last_state == Cursor::OPEN || self.rows.pauses()?.all;
-        let mut submit = Vec::new();
+        let (mut submit, mut dropped) = (Vec::new(), None);
         if (is_paused || !must_wait)
             && cursor.next_ms <= self.now_ms
             && let Some(due_ms) = cron::last_run_ms(&cursor.cron, cursor.after_ms, self.now_ms)
         {
-            cursor.after_ms = due_ms;
             if !is_paused {
+                dropped = Dropped::between(&cursor.cron, cursor.after_ms, due_ms - 1, self.now_ms);
+                let is_recent =
+                    |it: &Dropped| self.now_ms.saturating_sub(it.at_ms) < DROPPED_KEPT_MS;
+                cursor.dropped = dropped.clone().or(cursor.dropped.take().filter(is_recent));
                 let run = self.run(name, schedule, due_ms)?;
                 (cursor.last_job, cursor.last_state) = (run.name.clone(), Cursor::OPEN.into());
                 submit.push(run);
             }
+            cursor.after_ms = due_ms;
         }
         if cursor == stored {
             return Ok(None);
         }
         commit.changes.push(set_cursor(name, cursor));
         let end = None;
-        Ok(Some(Body::CommitJobs(CommitJobs {
-            commit,
-            submit,
-            end,
-        })))
+        Ok(Some(Planned {
+            body: Body::CommitJobs(CommitJobs {
+                commit,
+                submit,
+                end,
+            }),
+            dropped: Vec::from_iter(dropped.map(|it| (name.to_owned(), it))),
+        }))
     }
 
     fn run(&self, name: &str, schedule: &Schedule, due_ms: u64) -> Result<SubmitJob, RowsError> {
@@ -256,7 +341,7 @@ impl Planner<'_> {
     }
 }
 
-fn parse<T: DeserializeOwned>(value: Option<Value>) -> Option<T> {
+pub(crate) fn parse<T: DeserializeOwned>(value: Option<Value>) -> Option<T> {
     match value? {
         Value::Map(text) | Value::List(text) => serde_json::from_str(&text).ok(),
         _ => None,

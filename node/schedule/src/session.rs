@@ -3,8 +3,12 @@
 //! Clients can write its variables, so they only affect when a schedule runs, never what it runs. These names and formats
 //! are stored, and must stay readable.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
-use snakepit_machine::{Body, CreateSession, Principal, SessionConfig, SessionRow};
+use snakepit_machine::{Body, CreateSession, Principal, SessionConfig, SessionRow, Value};
+
+use crate::cron;
 
 /// The prefix of the principals of runs. User names have no colon, so no token can claim one.
 pub const PRINCIPAL_PREFIX: &str = "schedule:";
@@ -35,6 +39,45 @@ pub struct Cursor {
     pub last_state: String,
     /// The version of the variable that the leader wrote. It differs after an edit or a rollback of the session.
     pub version: u64,
+    /// The due times that it has dropped most recently. Leaders before 0.9.0 ignore this, and remove it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped: Option<Dropped>,
+}
+
+/// Successive due times that will never run, although their schedule wasn't paused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dropped {
+    /// The expression that they belong to.
+    pub cron: String,
+    /// The first of them.
+    pub first_ms: u64,
+    /// The last of them.
+    pub last_ms: u64,
+    /// When they were dropped.
+    pub at_ms: u64,
+}
+
+impl Dropped {
+    /// The due times of an expression after `after_ms` and up to `until_ms`, if it has any.
+    pub fn between(expression: &str, after_ms: u64, until_ms: u64, at_ms: u64) -> Option<Self> {
+        Some(Self {
+            last_ms: cron::last_run_ms(expression, after_ms, until_ms)?,
+            first_ms: cron::next_run_ms(expression, after_ms).ok()?,
+            cron: expression.to_owned(),
+            at_ms,
+        })
+    }
+}
+
+impl fmt::Display for Dropped {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [first, last] =
+            [self.first_ms, self.last_ms].map(|ms| cron::local_time(&self.cron, ms));
+        match self.first_ms == self.last_ms {
+            true => write!(out, "the run that was due on {first}"),
+            false => write!(out, "the runs that were due from {first} to {last}"),
+        }
+    }
 }
 
 impl Cursor {
@@ -60,6 +103,14 @@ pub fn pause_variable(schedule: &str) -> String {
 /// Whether a text in a pause variable counts as `false`. Once the variable holds a string, `var set` stores only strings.
 pub fn means_false(text: &str) -> bool {
     text.eq_ignore_ascii_case("false")
+}
+
+/// Whether the value of a pause variable pauses its schedule.
+pub(crate) fn pauses(value: &Value) -> bool {
+    match value {
+        Value::String(text) => !means_false(text),
+        value => *value != Value::Boolean(false),
+    }
 }
 
 /// The principal that submits a pool's runs.

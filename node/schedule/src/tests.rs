@@ -5,7 +5,7 @@ use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::*;
 
 use crate::session::{self, Cursor};
-use crate::{DEV_LABEL, Schedule, Tick, current_tool, plan, problems};
+use crate::{DEV_LABEL, Planned, Schedule, Tick, current_tool, overdue, plan, problems};
 
 const START_MS: u64 = 1_798_761_600_000;
 const SESSION: &str = "schedules:shop";
@@ -20,6 +20,8 @@ struct Cluster {
     minutes: u64,
     index: u64,
     submitted: Vec<stored::JobSubmitted>,
+    /// What the leader would have logged.
+    dropped: Vec<String>,
 }
 
 impl Cluster {
@@ -78,7 +80,7 @@ impl Cluster {
         self.propose(Body::PutPool(put)).unwrap();
     }
 
-    fn plan(&self) -> Vec<Body> {
+    fn plan(&self) -> Vec<Planned> {
         let tick = Tick {
             now_ms: self.now_ms(),
             ttl_ms: self.limits.ttl_max_ms,
@@ -96,8 +98,15 @@ impl Cluster {
         self.minutes += minutes;
         let count = self.submitted.len();
         for _ in 0..4 {
-            for body in self.plan() {
-                let _ = self.propose(body);
+            for Planned { body, dropped } in self.plan() {
+                if self.propose(body).is_ok() {
+                    let lines = dropped
+                        .iter()
+                        .map(|(name, times)| format!("{name}: {times}"));
+                    self.dropped.extend(
+                        lines.map(|line| line.replace("Fri 2027-01-01T", "").replace("+00:00", "")),
+                    );
+                }
             }
         }
         let runs = self.submitted[count..].iter();
@@ -149,6 +158,18 @@ impl Cluster {
             Value::Map(text) => serde_json::from_str(text).unwrap(),
             other => panic!("{other:?}"),
         }
+    }
+
+    /// For each schedule, in minutes.
+    fn overdue(&self) -> Vec<u64> {
+        let pool = self.rows.pool("shop").unwrap().unwrap();
+        let all = overdue(&self.rows, &pool, self.now_ms()).unwrap();
+        all.iter().map(|it| it.late_ms / 60_000).collect()
+    }
+
+    fn fill_session(&mut self) {
+        let session = self.rows.session(SESSION).unwrap().unwrap();
+        self.limits.variables_per_session_max = session.variables;
     }
 
     fn delete_session(&mut self) {
@@ -203,6 +224,93 @@ fn missed_times_collapse_into_the_latest_one() {
 }
 
 #[test]
+fn collapsed_times_are_reported_once_and_kept_for_a_day() {
+    let mut cluster = Cluster::with(&[HOURLY]);
+    assert_eq!(cluster.after(60), ["a-0100"]);
+    assert_eq!(cluster.cursor().dropped, None);
+    cluster.after(200);
+    assert_eq!(cluster.overdue(), [140]);
+    cluster.fail_runs();
+    assert_eq!(cluster.after(0), ["a-0400"]);
+    assert_eq!(cluster.overdue(), [0]);
+    for hours in 1..=24 {
+        cluster.fail_runs();
+        cluster.after(60);
+        assert_eq!(cluster.cursor().dropped.is_some(), hours < 24);
+    }
+    assert_eq!(
+        cluster.dropped,
+        ["a: the runs that were due from 02:00 to 03:00"]
+    );
+}
+
+#[test]
+fn a_change_or_removal_reports_the_time_that_was_waiting() {
+    for schedules in [&[("a", "pay", "0,30 * * * *")][..], &[]] {
+        let mut cluster = Cluster::with(&[HOURLY]);
+        cluster.after(60);
+        cluster.after(70);
+        cluster.deploy(schedules);
+        assert_eq!(cluster.after(0), NONE);
+        assert_eq!(cluster.dropped, ["a: the run that was due on 02:00"]);
+        assert_eq!(cluster.cursor().dropped.is_some(), !schedules.is_empty());
+    }
+}
+
+#[test]
+fn a_paused_schedule_is_not_overdue_and_drops_nothing() {
+    let mut cluster = Cluster::with(&[HOURLY]);
+    cluster.write("a.paused", Some(Value::String("no".into())));
+    cluster.minutes = 200;
+    assert_eq!(cluster.overdue(), [0]);
+    assert_eq!(cluster.after(0), NONE);
+    cluster.minutes = 400;
+    cluster.deploy(&[("a", "pay", "@daily")]);
+    assert_eq!(cluster.after(0), NONE);
+    assert_eq!(cluster.dropped, NONE);
+}
+
+#[test]
+fn a_full_session_only_delays_new_schedules() {
+    let hourly = |name: &'static str| (name, "pay", "@hourly");
+    let mut cluster = Cluster::with(&[HOURLY, hourly("changed"), hourly("removed")]);
+    cluster.fill_session();
+    let changed = ("changed", "pay", "30 * * * *");
+    cluster.deploy(&[HOURLY, hourly("b"), hourly("c"), changed]);
+    assert_eq!(cluster.after(70), ["a-0100", "changed-0030"]);
+    assert_eq!(cluster.overdue(), [0, 10, 10, 0]);
+    cluster.limits.variables_per_session_max += 1;
+    assert_eq!(cluster.after(5), ["b-0100"]);
+    assert_eq!(cluster.overdue(), [0, 0, 15, 0]);
+}
+
+#[test]
+fn a_removal_is_recorded_although_a_new_schedule_cannot_start() {
+    let mut cluster = Cluster::with(&[HOURLY]);
+    cluster.fill_session();
+    cluster.deploy(&[("b", "pay", "@hourly")]);
+    assert_eq!(cluster.after(90), NONE);
+    cluster.deploy(&[HOURLY]);
+    assert_eq!(cluster.after(0), NONE, "it doesn't catch up");
+}
+
+#[test]
+fn no_part_of_a_plan_makes_a_wiped_schedule_repeat_a_run() {
+    let mut wiped = Cluster::with(&[HOURLY, ("b", "pay", "@hourly")]);
+    wiped.after(70);
+    wiped.fail_runs();
+    for variable in ["a.cursor", "b.cursor", session::DECLARED_VARIABLE] {
+        wiped.write(variable, None);
+    }
+    for first in wiped.plan() {
+        let mut cluster = wiped.clone();
+        cluster.propose(first.body).unwrap();
+        assert_eq!(cluster.after(0), NONE);
+        assert_eq!(cluster.cursor().after_ms, cluster.now_ms());
+    }
+}
+
+#[test]
 fn a_removed_schedule_stops_and_does_not_catch_up_when_it_returns() {
     for removes_pool in [false, true] {
         let mut cluster = Cluster::with(&[HOURLY]);
@@ -252,7 +360,7 @@ fn a_late_plan_is_rejected() {
     for change in changes {
         let mut cluster = Cluster::with(&[HOURLY]);
         cluster.minutes = 60;
-        let late = cluster.plan().remove(0);
+        let late = cluster.plan().remove(0).body;
         change(&mut cluster);
         cluster.after(0);
         assert!(cluster.propose(late).is_err());
@@ -354,9 +462,11 @@ fn nothing_fires_in_an_ordinary_session_or_in_dev() {
     cluster.propose(Body::CreateSession(create)).unwrap();
     cluster.minutes = 100 * DAY_MINUTES;
     assert_eq!(cluster.plan(), []);
+    assert_eq!(cluster.overdue(), [100 * DAY_MINUTES - 60]);
 
     dev.put_pool(&json!({"schedules": {"a": {"tool": "pay", "cron": "@hourly"}}, "labels": {DEV_LABEL: "true"}}));
     assert_eq!(dev.after(60), NONE);
+    assert!(dev.overdue().is_empty());
 }
 
 #[test]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import subprocess
 import time
 import urllib.request
@@ -226,6 +227,43 @@ def test_deploys_and_rollbacks_check_and_print_their_schedules(deployer: Deploye
         client.create_session("acme").submit("report", job_name="rare", cron=RARELY)
         renamed = release(PAYROLL.replace("report", "summary"))
         assert "cancel the job, deploy, and submit it again" in fails(deployer.begin(renamed))
+
+
+def test_notes_explain_surprises_and_pass_a_strict_deploy(deployer: Deployer) -> None:
+    def notes(process: subprocess.Popen[str]) -> str:
+        _, printed = process.communicate(timeout=2 * WAIT_S)
+        assert process.returncode == 0, printed
+        return printed
+
+    with running(deployer, 1):
+        printed = notes(deployer.begin(release(a=("report", "0 8 ? 2 2 Etc/GMT+2")), "--strict"))
+        assert re.search(r"next run Tue \d{4}-02-\d\dT08:00-02:00", printed)
+        assert "schedule a: Sunday is 0 here" in printed
+        assert "schedule a: Etc/GMT+2 is 2 h behind UTC" in printed
+        explanation = "a.paused is 0, and any value but false pauses a schedule"
+        assert explanation in notes(deployer.start("var", "set", "a.paused", "0", "--session", SESSION))
+        assert explanation in doctor(deployer)
+
+
+def test_a_full_session_stops_only_a_new_schedule_and_a_rename_names_the_open_run(deployer: Deployer) -> None:
+    deployer.node_environment["SNAKEPIT_LIMITS__VARIABLES_PER_SESSION_MAX"] = "5"
+    with running(deployer, 1) as cluster, cluster.connect() as client:
+        deployer.deploy(release(a=("linger", RARELY)))
+        wait_until(lambda: shown(deployer)["a"]["state"] == "active")
+        session = client.session(SESSION)
+        for number in range(3):
+            session[f"left-{number}"] = True
+        deployer.deploy(release(a=("linger", EVERY_MINUTE), new=("report", RARELY)))
+        wait_until(lambda: "5 of 5 variables in the session of a pool's schedules" in doctor(deployer))
+        assert "schedule new of app doesn't advance" in doctor(deployer)
+        wait_until(lambda: shown(deployer)["a"]["last_job"], 60 + WAIT_S)
+
+        run = shown(deployer)["a"]["last_job"]
+        renamed = deployer.begin(release(b=("linger", RARELY)))
+        read_until(renamed, f"schedule a: its run {run} is still open")
+        succeeds(renamed)
+        del session["left-0"]
+        wait_until(lambda: shown(deployer)["b"]["state"] == "active")
 
 
 def test_schedules_wait_for_the_end_of_an_upgrade(deployer: Deployer) -> None:

@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import json
 import subprocess
+import urllib.request
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import pytest
 
+from tests.deploy.projects import Deployer
+from tests.deploy.test_deploy import running as running_cluster
+from tests.deploy.test_schedules import EVERY_MINUTE, RARELY, SESSION, doctor, release
 from tests.support import debian
 from tests.support.machines import ROOT
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import WAIT_S, wait_until
 
 DAY = 24 * 60
+OVERDUE, ENDED = "snakepit_schedule_overdue_seconds", "snakepit_jobs_ended_total"
 # Gets the values of each series, one for each minute, and the alerts that fire in some minutes.
 Check = Callable[[Mapping[str, str], Mapping[int, list[str]]], None]
 
@@ -190,3 +197,89 @@ def test_an_archive_that_lacks_dropped_events_is_reported(check: Check) -> None:
         'snakepit_dropping_failing{job="a",instance="a1"}': "1+0x4 0+0x4 1+0x14 0+0x15"
     }
     check(series, {15: [], 22: [alert("DroppingFailing", job="a", instance="a1")], 27: []})
+
+
+@pytest.mark.parametrize(
+    ("tool", "failed", "started", "fires"),
+    [
+        pytest.param("pay", "0+0x29 1+0x30", "-9999+0x60", True, id="first"),
+        pytest.param("pay", "_x30 1+0x30", "-9999+0x60", True, id="before the first scrape"),
+        pytest.param("pay", "1+0x60", "-9999+0x29 1790+0x30", True, id="again after a restart"),
+        pytest.param("pay", "1+0x29 0+0x30", "-9999+0x29 1790+0x30", False, id="only a restart"),
+        pytest.param("other", "0+0x29 1+0x30", "-9999+0x60", False, id="not scheduled"),
+    ],
+)
+def test_one_failure_of_a_schedule_fires_among_many_successes(
+    check: Check, tool: str, failed: str, started: str, fires: bool
+) -> None:
+    labels = 'job="a",instance="a1"'
+    series = running("a", 60) | {
+        f'{OVERDUE}{{{labels},pool="shop",schedule="payroll",tool="pay"}}': "0+0x60",
+        f'{ENDED}{{{labels},tool="{tool}",outcome="succeeded"}}': "0+100x60",
+        f'{ENDED}{{{labels},tool="{tool}",outcome="failed"}}': failed,
+        f"process_start_time_seconds{{{labels}}}": started,
+    }
+    alerts = [alert("ScheduleFailed", "warning", job="a")] if fires else []
+    check(series, {29: [], 31: alerts, 42: alerts, 47: []})
+
+
+def test_an_overdue_schedule_keeps_firing_under_a_new_leader(check: Check) -> None:
+    labels = 'job="a",pool="shop",schedule="payroll",tool="pay"'
+    series = running("a", 40) | {
+        f'{OVERDUE}{{{labels},instance="a1"}}': "0+60x19 stale",
+        f'{OVERDUE}{{{labels},instance="a2"}}': "_x20 1200+60x9 0+0x10",
+    }
+    overdue = [alert("ScheduleOverdue", "warning", job="a")]
+    check(series, {10: [], 13: overdue, 20: overdue, 31: []})
+
+
+def scrape(endpoints: list[str]) -> dict[str, float]:
+    """The series about schedules and finished jobs, with the labels that Prometheus would add."""
+    samples = {}
+    for number, endpoint in enumerate(endpoints):
+        host, port = endpoint.split(":")
+        with urllib.request.urlopen(f"http://{host}:{int(port) + 200}/metrics", timeout=WAIT_S) as page:
+            for line in page.read().decode().splitlines():
+                if line.startswith((OVERDUE, ENDED)):
+                    name, _, value = line.rpartition(" ")
+                    samples[name.replace("{", f'{{job="a",instance="a{number}",', 1)] = float(value)
+    return samples
+
+
+@needs_nodes
+def test_the_series_of_a_real_cluster_fire_the_alerts_about_schedules(check: Check, tmp_path: Path) -> None:
+    def values(*parts: str) -> list[float]:
+        samples = scrape(deployer.endpoints)
+        return [value for name, value in samples.items() if all(part in name for part in parts)]
+
+    deployer, failed = Deployer(tmp_path), (ENDED, 'tool="run_payroll"', 'outcome="failed"')
+    (tmp_path / "holds/reject-ann").touch()
+    with running_cluster(deployer, 3) as cluster, cluster.connect(timeout_s=WAIT_S) as client:
+        deployer.deploy(release(payroll=("run_payroll", RARELY), stuck=("linger", RARELY)))
+        wait_until(lambda: values(*failed) == [0, 0, 0] and values(OVERDUE) == [0, 0])
+        before = scrape(deployer.endpoints)
+        deployer.deploy(release(payroll=("run_payroll", EVERY_MINUTE), stuck=("linger", EVERY_MINUTE)))
+        wait_until(lambda: min(values(*failed)) > 0, 60 + WAIT_S)
+        client.session(SESSION)["payroll.paused"] = True
+        wait_until(lambda: any(values(OVERDUE, 'schedule="stuck"')), 120 + WAIT_S)
+        after = scrape(deployer.endpoints)
+
+        # Only the waiting is extrapolated: what was late stays late for 20 minutes.
+        series = running("a", 40)
+        for name in before | after:
+            step = 60 if name.startswith(OVERDUE) and after.get(name) else 0
+            first = f"{before[name]}+0x19" if name in before else "_x20"
+            series[name] = f"{first} {after[name]}+{step}x20" if name in after else f"{first} stale"
+        overdue, *failures = (
+            alert(name, "warning", job="a") for name in ("ScheduleOverdue", "ScheduleFailed", "JobsFail")
+        )
+        check(series, {19: [], 21: failures[:1], 27: failures, 38: [overdue]})
+
+        cluster.kill(leader := cluster.leader())
+        cluster.start(leader)
+        wait_until(lambda: sorted(map(bool, values(OVERDUE))) == [False, True])
+        deploy = deployer.begin(release(stuck=("linger", RARELY)))
+        _, notes = deploy.communicate(timeout=2 * WAIT_S)
+        assert "schedule stuck: nothing makes up for the run" in notes
+        wait_until(lambda: values(OVERDUE) == [0])
+        assert "schedule stuck of app has dropped the run" in doctor(deployer)

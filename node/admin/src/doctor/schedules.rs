@@ -19,7 +19,8 @@ pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses)
     };
     let count = checks.checks.len();
     for schedule in &schedules {
-        if let Some((problem, remedy)) = find_problem(schedule, pauses) {
+        let problems = [find_problem(schedule, pauses), find_dropped(schedule)];
+        for (problem, remedy) in problems.into_iter().flatten() {
             let (name, pool) = (&schedule.name, &schedule.pool);
             checks.warn(
                 "schedules",
@@ -61,7 +62,10 @@ fn find_problem(schedule: &DeclaredSchedule, pauses: &Pauses) -> Option<(String,
         ),
         (ScheduleState::Paused, _) => (
             "is paused".into(),
-            format!("resume it with `{}`", schedule.pause_command()),
+            match &schedule.pause_note {
+                Some(note) => note.clone(),
+                None => format!("resume it with `{}`", schedule.pause_command()),
+            },
         ),
         (ScheduleState::Delayed, Some(job)) => (
             format!("is delayed by its run {job}, which is still open"),
@@ -79,7 +83,7 @@ fn find_problem(schedule: &DeclaredSchedule, pauses: &Pauses) -> Option<(String,
         (ScheduleState::Pending, _) => (
             "doesn't advance".into(),
             format!(
-                "if a client has created the session {}, delete it; otherwise see the leader's log",
+                "if the session {} is full, delete variables that runs have left; if a client has created it, delete it; otherwise see the leader's log",
                 session::id(&schedule.pool)
             ),
         ),
@@ -89,4 +93,13 @@ fn find_problem(schedule: &DeclaredSchedule, pauses: &Pauses) -> Option<(String,
         ),
         _ => return None,
     })
+}
+
+fn find_dropped(schedule: &DeclaredSchedule) -> Option<(String, String)> {
+    let problem = format!("has dropped {}", schedule.dropped.as_ref()?);
+    let (precaution, command) = (DeclaredSchedule::BEFORE_RUN, schedule.run_command());
+    let remedy = format!(
+        "if that work is still owed, {precaution}; then, for each time: `{command} --at TIME`"
+    );
+    Some((problem, remedy))
 }

@@ -4,10 +4,10 @@ use std::fmt;
 use std::time::UNIX_EPOCH;
 
 use serde::Serialize;
-use snakepit_client::{Client, Pool, ScheduleState};
+use snakepit_client::{Client, DeclaredSchedule, Pool, ScheduleState};
 use snakepit_report::Result;
-use snakepit_report::format::{time, without_fraction};
-use snakepit_schedule::{Declaration, Schedule, Schedules};
+use snakepit_schedule::session::{Cursor, Dropped};
+use snakepit_schedule::{Declaration, Schedule, Schedules, cron};
 
 /// A schedule that a release adds, changes or removes.
 #[derive(Debug, Serialize)]
@@ -18,6 +18,16 @@ pub struct ScheduleChange {
     schedule: Schedule,
     paused: bool,
     next_run_ms: Option<u64>,
+    #[serde(skip)]
+    notes: Vec<String>,
+}
+
+impl ScheduleChange {
+    /// What may surprise its author. These aren't warnings, so they don't fail a strict deploy.
+    pub fn notes(&self) -> Vec<String> {
+        let with_name = |note: &String| format!("schedule {}: {note}", self.name);
+        self.notes.iter().map(with_name).collect()
+    }
 }
 
 /// The schedules that a pool has now.
@@ -38,7 +48,8 @@ pub async fn schedule_changes(
     definition_json: &str,
 ) -> Vec<ScheduleChange> {
     let after = Declaration::read(definition_json).schedules;
-    let both: Schedules = before.clone().into_iter().chain(after.clone()).collect();
+    // The earlier expressions take precedence, so that the states show what those still had to run.
+    let both: Schedules = after.clone().into_iter().chain(before.clone()).collect();
     let pool = Pool {
         name: pool.to_owned(),
         definition_json: serde_json::json!({ "schedules": both }).to_string(),
@@ -49,17 +60,20 @@ pub async fn schedule_changes(
         Some(client) => client.schedules_of(&pool).await.unwrap_or_default(),
         None => Vec::new(),
     };
-    let is_paused = |name: &str| {
-        states
-            .iter()
-            .any(|it| it.name == name && it.state == ScheduleState::Paused)
-    };
+    let state = |name: &str| states.iter().find(|it| it.name == name);
+    let is_paused = |name: &str| state(name).is_some_and(|it| it.state == ScheduleState::Paused);
     let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 1_000;
     let mut changes = Vec::new();
     for (name, schedule) in after {
+        let mut notes = cron::caveats(&schedule.cron);
         let change = match before.remove(&name) {
             Some(earlier) if earlier == schedule => continue,
-            Some(_) => "changed",
+            Some(earlier) => {
+                let restarted =
+                    state(&name).filter(|_| earlier.expression() != schedule.expression());
+                notes.extend(restarted.and_then(|it| describe_dropped(it, now_ms)));
+                "changed"
+            }
             None => "added",
         };
         let paused = is_paused(&name);
@@ -69,28 +83,64 @@ pub async fn schedule_changes(
             change,
             schedule,
             paused,
+            notes,
         });
     }
-    changes.extend(before.into_iter().map(|(name, schedule)| ScheduleChange {
-        paused: is_paused(&name),
-        name,
-        change: "removed",
-        schedule,
-        next_run_ms: None,
+    changes.extend(before.into_iter().map(|(name, schedule)| {
+        ScheduleChange {
+            paused: is_paused(&name),
+            notes: state(&name)
+                .map(|it| describe_removal(it, now_ms))
+                .unwrap_or_default(),
+            name,
+            change: "removed",
+            schedule,
+            next_run_ms: None,
+        }
     }));
     changes
 }
 
+/// Names the due times that an expression leaves without a run. The leader may have recorded them already.
+fn describe_dropped(earlier: &DeclaredSchedule, now_ms: u64) -> Option<String> {
+    let expression = earlier.schedule.expression();
+    let waiting = earlier
+        .next_run_ms
+        .and_then(|due_ms| Dropped::between(&expression, due_ms - 1, now_ms, now_ms));
+    let times = waiting.or(earlier.dropped.clone().filter(|it| it.cron == expression))?;
+    Some(format!(
+        "nothing makes up for {times}; if that work is still owed, see docs/guides/schedules.md#run-it-now"
+    ))
+}
+
+fn describe_removal(removed: &DeclaredSchedule, now_ms: u64) -> Vec<String> {
+    let open_run = removed
+        .last_job
+        .as_ref()
+        .filter(|_| removed.last_state == Cursor::OPEN);
+    let overlap = open_run.map(|job| {
+        format!("its run {job} is still open; if you renamed the schedule, the next run doesn't wait for that one unless the tool is serial")
+    });
+    describe_dropped(removed, now_ms)
+        .into_iter()
+        .chain(overlap)
+        .collect()
+}
+
 impl fmt::Display for ScheduleChange {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Schedule { tool, cron } = &self.schedule;
+        let Schedule { tool, cron: text } = &self.schedule;
         write!(
             out,
-            "schedule {} {}: {tool} at {cron:?}",
+            "schedule {} {}: {tool} at {text:?}",
             self.name, self.change
         )?;
         match self.next_run_ms {
-            Some(due_ms) => write!(out, ", next run {}", without_fraction(&time(due_ms))),
+            Some(due_ms) => write!(
+                out,
+                ", next run {}",
+                cron::local_time(&self.schedule.expression(), due_ms)
+            ),
             None if self.paused && self.change == "removed" => write!(
                 out,
                 ", which was paused; hint: if you renamed it, pause the new name too"

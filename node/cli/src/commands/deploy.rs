@@ -88,6 +88,9 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
             schedule_changes(client.as_ref(), &pool, before, &release.definition_json).await
         {
             note!("after a deploy: {change}");
+            for text in change.notes() {
+                note!("after a deploy: {text}");
+            }
         }
         note!("packed release {id} of {pool}: {count}, {size}");
         return warnings.check();

@@ -23,6 +23,9 @@ pub(crate) async fn follow(
     let changes = schedule_changes(Some(client), &rollout.pool, before, definition).await;
     for change in &changes {
         note!("{change}");
+        for text in change.notes() {
+            note!("{text}");
+        }
     }
     tokio::select! {
         () = rollout.wait_for_job_check() => {}

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use snakepit_machine::{NODES_MAX, RowsExt as _, USERS_MAX};
 use snakepit_proto::cluster::LimitUsage;
+use snakepit_schedule::{Declaration, session};
 use snakepit_storage::StateStore;
 use snakepit_storage::state_store::DiskUsage;
 
+use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
 
@@ -27,6 +29,7 @@ pub(crate) struct Capacity {
 struct Sample {
     disk: Option<DiskUsage>,
     session_jobs: u64,
+    schedule_variables: u64,
 }
 
 impl Capacity {
@@ -65,14 +68,23 @@ impl Capacity {
         };
         let limits = &replica.settings.limits;
         let nodes = replica.group.status().members.len();
-        let jobs = self.sample.locked().session_jobs;
+        let sample = *self.sample.locked();
         let watches = replica.watch_permits.held();
         let all = [
             ("sessions", head.sessions, limits.sessions_max),
             ("subjects", head.subjects, limits.subjects_max),
             ("pools", head.pools, limits.pools_max),
             ("global_programs", head.programs, limits.global_programs_max),
-            ("jobs_per_session", jobs, limits.jobs_per_session_max),
+            (
+                "jobs_per_session",
+                sample.session_jobs,
+                limits.jobs_per_session_max,
+            ),
+            (
+                "variables_per_session",
+                sample.schedule_variables,
+                limits.variables_per_session_max,
+            ),
             ("users", users as u64, USERS_MAX as u64),
             ("nodes", nodes as u64, NODES_MAX as u64),
             ("watches", watches as u64, limits.watches_max as u64),
@@ -110,6 +122,7 @@ impl Capacity {
                 Ok(Sample {
                     disk: Some(state.disk_usage()?),
                     session_jobs: max_open_jobs_per_session(state, exact_from)?,
+                    schedule_variables: max_schedule_variables(state)?,
                 })
             });
             match read.await {
@@ -146,4 +159,19 @@ fn max_open_jobs_per_session(state: &StateStore, exact_from: u64) -> io::Result<
             _ => view.most_open_jobs(),
         }
     })
+}
+
+/// Returns the highest number of variables in a session of schedules. All runs of a pool share one, and it never expires.
+fn max_schedule_variables(state: &StateStore) -> Result<u64, Failure> {
+    let mut most = 0;
+    for pool in state.with_view(|view| view.list_pools())? {
+        if !Declaration::read(&pool.definition_json)
+            .schedules
+            .is_empty()
+            && let Some(row) = state.rows().session(&session::id(&pool.name))?
+        {
+            most = row.variables.max(most);
+        }
+    }
+    Ok(most)
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_machine::{JobOutcome, ToolJobsRow};
+use snakepit_schedule::Declaration;
 use snakepit_storage::StateStore;
 use tokio::time::MissedTickBehavior;
 
@@ -29,17 +30,22 @@ struct ToolLabels(BTreeSet<String>);
 
 impl ToolLabels {
     fn label_for(&mut self, tool: &str) -> String {
+        if !self.0.contains(tool) && self.0.len() >= TOOLS_MAX {
+            return OTHER_LABEL.to_owned();
+        }
+        self.add(tool);
+        tool.to_owned()
+    }
+
+    /// Gives a tool its own label, regardless of the limit.
+    fn add(&mut self, tool: &str) {
         if !self.0.contains(tool) {
-            if self.0.len() >= TOOLS_MAX {
-                return OTHER_LABEL.to_owned();
-            }
             self.0.insert(tool.to_owned());
             // Start the counters at zero, or Prometheus would miss their first increase.
             for outcome in JobOutcome::ALL {
                 count_finished_jobs(tool.to_owned(), *outcome, 0);
             }
         }
-        tool.to_owned()
     }
 
     /// The number of open jobs per label, including labels that have none.
@@ -114,11 +120,15 @@ impl JobExecutor {
                 continue;
             }
             match replica
-                .read_blocking(|state| Ok(tools_with_jobs(state)?))
+                .read_blocking(|state| Ok((tools_with_jobs(state)?, scheduled_tools(state)?)))
                 .await
             {
-                Ok(tools) => {
+                Ok((tools, scheduled)) => {
                     counted_position = position;
+                    // An alert needs their counters before their first run.
+                    for tool in &scheduled {
+                        labels.add(tool);
+                    }
                     for (tool, jobs) in labels.totals(&tools) {
                         set_open_job_gauges(&tool, jobs);
                     }
@@ -141,6 +151,14 @@ pub(super) fn record_wait(waited_ms: u64) {
 
 fn tools_with_jobs(state: &StateStore) -> io::Result<Vec<(String, ToolJobsRow)>> {
     state.with_view(|view| view.tools_with_jobs()?.collect())
+}
+
+fn scheduled_tools(state: &StateStore) -> io::Result<Vec<String>> {
+    let pools = state.with_view(|view| view.list_pools())?;
+    let schedules = pools
+        .iter()
+        .flat_map(|pool| Declaration::read(&pool.definition_json).schedules);
+    Ok(schedules.map(|(_, schedule)| schedule.tool).collect())
 }
 
 fn set_open_job_gauges(tool: &str, jobs: ToolJobsRow) {
@@ -177,5 +195,7 @@ mod tests {
         assert_eq!(totals[OTHER_LABEL].ready, 45);
         let totals = labels.totals(&[]);
         assert_eq!((totals.len(), totals["0"].ready), (TOOLS_MAX, 0));
+        labels.add("scheduled");
+        assert_eq!(labels.label_for("scheduled"), "scheduled");
     }
 }

@@ -64,7 +64,7 @@ impl Metrics {
     }
 
     /// Renders all metrics in the Prometheus text format, after refreshing the process metrics. One that can't be read
-    /// keeps its last value.
+    /// keeps its last value. The recorder can't remove a series, so set a gauge to NaN to leave it out.
     pub fn render(&self) -> String {
         for (name, value) in process::gauges() {
             if let Some(value) = value {
@@ -74,7 +74,9 @@ impl Metrics {
         // The recorder only supports integer counters, so CPU time is recorded as a gauge and relabeled here.
         let [gauge, counter] =
             ["gauge", "counter"].map(|kind| format!("# TYPE {} {kind}\n", process::CPU_SECONDS));
-        self.handle.render().replacen(&gauge, &counter, 1)
+        let page = self.handle.render().replacen(&gauge, &counter, 1);
+        let lines = page.split_inclusive('\n');
+        lines.filter(|line| !line.ends_with("} NaN\n")).collect()
     }
 
     /// Aggregates histogram samples periodically.

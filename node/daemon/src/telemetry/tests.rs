@@ -205,6 +205,18 @@ fn all_metrics_of_the_interface_have_a_help_text() {
 }
 
 #[test]
+fn a_gauge_that_is_nan_is_left_out() {
+    let (recorder, handle) = Metrics::build().unwrap();
+    let page = metrics::with_local_recorder(&recorder, || {
+        metrics::gauge!("late", "name" => "kept").set(0.0);
+        metrics::gauge!("late", "name" => "removed").set(f64::NAN);
+        handle.render()
+    });
+    assert!(page.contains("late{name=\"kept\"} 0\n"), "{page}");
+    assert!(!page.contains("removed"), "{page}");
+}
+
+#[test]
 fn the_metrics_are_documented() {
     let names = process::gauges().into_iter().map(|(name, _)| name).chain([
         HTTP_REQUESTS,

@@ -33,6 +33,9 @@ pub(super) fn print(context: &Context, schedules: &[DeclaredSchedule]) -> Result
     };
     line("")?;
     context.table(COLUMNS, schedules)?;
+    for explanation in schedules.iter().filter_map(|it| it.pause_note.as_ref()) {
+        note!("{explanation}");
+    }
     let verb = if paused.is_some() { "resume" } else { "pause" };
     note!("to {verb} {}: {}", example.name, example.pause_command());
     let (precaution, command) = (DeclaredSchedule::BEFORE_RUN, example.run_command());

@@ -3,7 +3,8 @@
 
 use serde_json::json;
 use snakepit_client::{
-    ANY, Assignment, Client, ClientError, Commit, Committed, ListChange, Registration, type_name_of,
+    ANY, Assignment, Client, ClientError, Commit, Committed, ListChange, Registration,
+    explain_pause, type_name_of,
 };
 use snakepit_report::format::time;
 
@@ -11,7 +12,7 @@ use super::{COLUMNS, LockArg, Named, Place};
 use crate::input::files::ValueArg;
 use crate::input::{files, pair, value};
 use crate::output::object;
-use crate::{Context, Error, Result, failed};
+use crate::{Context, Error, Result, failed, note};
 
 /// The options that `set` and `register` have in common.
 #[derive(Debug, clap::Args)]
@@ -96,6 +97,7 @@ pub(super) async fn set(context: &Context, args: Set) -> Result {
     if args.new.type_name.is_none() {
         ANY.clone_into(&mut registration.type_name);
     }
+    let may_surprise = explain_pause(session, name, &registration.value).is_some();
     let assignment = Assignment {
         value: registration.value.clone(),
         expected_version: args.if_version,
@@ -109,6 +111,13 @@ pub(super) async fn set(context: &Context, args: Set) -> Result {
         Err(error) => return Err(refusal(&client, session, name, error).await),
         Ok(version) => version.value,
     };
+    // The variable's type may have converted the value, such as 0 to false.
+    if may_surprise
+        && let Ok(stored) = client.get_variable(session, name).await
+        && let Some(explanation) = explain_pause(session, name, &stored.value.value)
+    {
+        note!("{explanation}");
+    }
     print_version(context, name, version)
 }
 

@@ -3,6 +3,8 @@ name: release
 on:
   push:
     tags: ["v[0-9]+.[0-9]+.[0-9]+"]
+  # A rehearsal, which builds and tries the packages but publishes nothing.
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -14,6 +16,7 @@ defaults:
 jobs:
   build:
     strategy:
+      fail-fast: false
       matrix:
         include:
           - { arch: x86_64, runner: ubuntu-24.04 }
@@ -23,14 +26,15 @@ jobs:
     container: rust:1.95-bookworm
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - name: Check that the tag is the version, and that the changelog dates it
+        if: github.event_name == 'push'
         run: |
           grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
           grep -x "## ${GITHUB_REF_NAME#v} ([0-9-]*)" CHANGELOG.md
       - run: apt-get update && apt-get install --yes python3-venv
       - run: scripts/package
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.arch }}
           path: dist
@@ -39,6 +43,7 @@ jobs:
   try:
     needs: build
     strategy:
+      fail-fast: false
       matrix:
         include:
           - { arch: x86_64, runner: ubuntu-24.04 }
@@ -50,7 +55,7 @@ jobs:
       options: --init
     timeout-minutes: 15
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: ${{ matrix.arch }}
           path: dist
@@ -77,13 +82,14 @@ jobs:
           snakepit log verify
 
   publish:
+    if: github.event_name == 'push'
     needs: try
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
       - name: Collect the packages
         run: |
           mkdir dist
@@ -100,7 +106,8 @@ jobs:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
         run: |
-          # The release already exists if its tag was created in GitHub's release form.
+          # The release already exists if its tag was created in GitHub's release form. If the repository has
+          # immutable releases, this upload fails and the tag can't be reused, so push the tag with Git there.
           if gh release view "$GITHUB_REF_NAME"; then
             gh release upload "$GITHUB_REF_NAME" dist/* --clobber
           else

@@ -32,7 +32,7 @@ async fn the_leader_is_killed() {
     assert!(history.iter().any(is_transaction), "no transaction is done");
 }
 
-/// The optimisations of docs/reference/benchmarks.md can be turned off.
+/// The optimisations of docs/operations/operating.md can be turned off.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_are_killed_without_optimisations() {
     let spec = Spec::nodes(3)

@@ -108,9 +108,11 @@ pub fn admit(tool: &ToolState, pool: &PoolState, held: Held) -> Result<(), WaitR
 }
 
 /// Whoever holds more must leave more, counted across tools. So those who hold a lot can't keep a newcomer out.
+/// Running jobs are never interrupted, so without this reserve, a job beside a full pool would wait for one to end.
 fn slots_to_leave(held: Held, shares: u32) -> u32 {
     let slots = |jobs: u32| jobs * shares / SLOT_SHARES;
     // The last slot is for a tool that has none, because all the running jobs may be waiting for it.
+    // It also keeps two backlogs from filling the pool between them.
     let for_first_job = |tool: u32, user: u32| {
         (slots(tool) / TOOL_RATIO)
             .max(slots(user) / USER_RATIO)

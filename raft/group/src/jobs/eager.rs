@@ -3,6 +3,7 @@
 //!
 //! The node needs a free slot, no ready job may be waiting for its pool, and it must be no busier than any other node.
 //! In a large pool, a few jobs may also overtake another tool's backlog, which leaves slots free on purpose.
+//! The leader is busiest then, so asking it would delay such a job the most.
 //! Nothing here waits, so submits are neither delayed nor reordered. A rejected claim leaves an ordinary job.
 
 use std::sync::{Arc, Mutex};

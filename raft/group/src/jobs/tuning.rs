@@ -28,7 +28,7 @@ pub(super) const ROUND_MIN: Duration = Duration::from_millis(5);
 /// A delay that lasts this long at the floor has another cause, such as a more distant leader.
 pub(super) const TARGET_LIFETIME: Duration = Duration::from_secs(30);
 
-/// How long no other node gets a suggested job.
+/// How long no other node gets a suggested job. Otherwise, nodes would race for the same jobs, and waste claims.
 pub(super) const RESERVATION: Duration = Duration::from_secs(1);
 /// How long a slot stays idle for a claim. Without a leader, a claim takes much longer, and some calls need none.
 pub(super) const CLAIM_PATIENCE: Duration = Duration::from_millis(500);

@@ -67,6 +67,7 @@ class CallTable:
 
     def allow_waits(self, invocation: Invocation) -> None:
         """Let a workflow keep its slot through short waits."""
+        # Otherwise, each round of a paced loop would cost a new attempt and a replay.
         invocation.suspend_request = self._suspend_requests[invocation.sequence] = threading.Event()
 
     def suspend_at_wait(self, sequence: int) -> None:

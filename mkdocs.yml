@@ -54,29 +54,34 @@ nav:
       - When to use Snakepit: docs/start/choosing.md
       - Coming from Celery, Temporal or DBOS: docs/start/coming-from.md
   - Guides:
-      - Python package: python/README.md
-      - Projects: docs/guides/projects.md
-      - Deploy your code: docs/guides/deploy.md
-      - Serve a model: docs/guides/models.md
-      - Sessions: docs/guides/sessions.md
-      - Tools: docs/guides/tools.md
-      - Jobs: docs/guides/jobs.md
-      - Workflows: docs/guides/workflows.md
-      - Schedules: docs/guides/schedules.md
-      - Stream, stop and watch jobs: docs/guides/streaming.md
-      - Recipes: docs/guides/recipes.md
-      - Testing: docs/guides/testing.md
-      - Build a web service: docs/guides/web-service.md
-      - Build an agent: docs/guides/agents.md
-      - Agent frameworks: docs/guides/frameworks.md
-      - Call from other languages: docs/guides/languages.md
-      - HTTP API: docs/guides/http.md
-      - MCP: docs/guides/mcp.md
-      - Example agent: python/examples/agent/README.md
-      - Example chat: python/examples/chat/README.md
-      - Add capacity: docs/guides/capacity.md
-      - External workers: docs/guides/offers.md
-      - Web console: docs/guides/console.md
+      - Basics:
+          - Python package: python/README.md
+          - Projects: docs/guides/projects.md
+          - Sessions: docs/guides/sessions.md
+          - Tools: docs/guides/tools.md
+          - Testing: docs/guides/testing.md
+          - Deploy your code: docs/guides/deploy.md
+      - Background work:
+          - Jobs: docs/guides/jobs.md
+          - Workflows: docs/guides/workflows.md
+          - Schedules: docs/guides/schedules.md
+          - Stream, stop and watch jobs: docs/guides/streaming.md
+          - Recipes: docs/guides/recipes.md
+      - Applications:
+          - Build a web service: docs/guides/web-service.md
+          - Serve a model: docs/guides/models.md
+          - Build an agent: docs/guides/agents.md
+          - Agent frameworks: docs/guides/frameworks.md
+          - Example agent: python/examples/agent/README.md
+          - Example chat: python/examples/chat/README.md
+      - Clients:
+          - Call from other languages: docs/guides/languages.md
+          - HTTP API: docs/guides/http.md
+          - MCP: docs/guides/mcp.md
+          - Web console: docs/guides/console.md
+      - Scaling:
+          - Add capacity: docs/guides/capacity.md
+          - External workers: docs/guides/offers.md
   - Operations:
       - Deployment: docs/operations/remote.md
       - Membership and failover: docs/operations/cluster.md
@@ -109,6 +114,7 @@ nav:
           - Tools in detail: docs/reference/tool-details.md
           - Jobs in detail: docs/reference/job-details.md
           - Workflows in detail: docs/reference/workflow-details.md
+          - Steps outside workflows: docs/reference/steps.md
           - Releases in detail: docs/reference/releases.md
           - Workers and scheduling: docs/reference/workers.md
           - Failure handling: docs/reference/failures.md

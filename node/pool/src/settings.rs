@@ -251,7 +251,7 @@ pool_settings! {
         placement: BTreeMap<String, String> = BTreeMap::new();
         /// Which worker runs a session's calls. See docs/operations/pools.md#session-affinity.
         affinity: Affinity = Affinity::default();
-        /// What the event log records about each call. See docs/operations/pools.md#call-journal.
+        /// What the event log records about each call. See docs/operations/pools.md#call-recording.
         journal: Journal = Journal::default();
         /// Refuse a deploy that would break open jobs. See docs/guides/deploy.md#open-jobs.
         protect_jobs: bool = false;

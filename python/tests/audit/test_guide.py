@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from snakepit import LocalCluster, connect, errors
-from tests.audit import payout_tools
+from tests.audit import payout_workflow
 from tests.audit.commands import Cli, put_all
 from tests.deploy.projects import Deployer, version
 from tests.deploy.test_deploy import running
@@ -43,7 +43,7 @@ def test_questions(tmp_path: Path, examples: list[Block]) -> None:
     deployer.node_environment["SNAKEPIT_NODE__KEY"] = str(tmp_path / "node.key")
     snakepit("cluster", "keygen", str(tmp_path / "node.key"))
     manifest = str(version("")["pyproject.toml"])
-    source = Path(payout_tools.__file__).read_text()
+    source = Path(payout_workflow.__file__).read_text()
     project: dict[str, str | bytes] = {
         "pyproject.toml": manifest.replace("app.Tools", "app"),
         "app.py": source,
@@ -54,8 +54,9 @@ def test_questions(tmp_path: Path, examples: list[Block]) -> None:
             web.create_session("case-2").submit("payout", account="DE1", amount=50).result()
             session = web.create_session("case-1")
             job = session.submit("payout", job_name="pay", account="DE2", amount=200)
-            wait_until(lambda: "approved" in job.status().reason)
-            session.with_options(principal="staff-eve")["approved"] = True
+            wait_until(lambda: bool(job.status().questions))
+            [question] = job.status().questions
+            session.with_options(principal="staff-eve").job("pay").answer(question.id, True)
             job.result()
         with (
             connect(cli.add_user("intern", "--sessions", "drafts/*")) as intern,

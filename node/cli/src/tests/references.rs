@@ -19,6 +19,11 @@ and output formats, see [commands.md](commands.md).
 
 /// The examples of each command.
 type Examples = BTreeMap<String, Vec<&'static str>>;
+/// The commands on the page so far, with the options that each describes in full.
+type Described = Vec<(String, Vec<String>)>;
+
+/// A command that shares this many options with an earlier one, such as its filters, refers to that one.
+const SHARED_OPTIONS_MIN: usize = 7;
 
 #[test]
 fn commands() {
@@ -53,8 +58,9 @@ fn page() -> String {
     page += "\n## Global options\n\nEvery command accepts these options, before or after the command name.\n\n";
     page.extend(root.get_arguments().map(item));
     let examples = examples();
+    let mut described = Described::new();
     for command in visible(&root) {
-        section(command, "snakepit", &examples, &mut page);
+        section(command, "snakepit", &examples, &mut described, &mut page);
     }
     page
 }
@@ -74,7 +80,13 @@ fn index(command: &Command, path: &str) -> String {
     rows.collect()
 }
 
-fn section(command: &Command, parent: &str, examples: &Examples, page: &mut String) {
+fn section(
+    command: &Command,
+    parent: &str,
+    examples: &Examples,
+    described: &mut Described,
+    page: &mut String,
+) {
     let path = format!("{parent} {}", command.get_name());
     let about = command.get_long_about().or(command.get_about());
     let about = sentence(&about.expect(&path).to_string());
@@ -97,10 +109,11 @@ fn section(command: &Command, parent: &str, examples: &Examples, page: &mut Stri
         };
         let own = command.get_arguments().filter(is_own);
         let (arguments, options): (Vec<_>, Vec<_>) = own.partition(|own| own.is_positional());
+        let arguments: String = arguments.into_iter().map(item).collect();
+        let options = option_list(&path, &options, described);
         for (title, list) in [("Arguments", arguments), ("Options", options)] {
             if !list.is_empty() {
-                *page += &format!("\n**{title}**\n\n");
-                page.extend(list.into_iter().map(item));
+                *page += &format!("\n**{title}**\n\n{list}");
             }
         }
         let lines = examples.get(&path);
@@ -113,8 +126,35 @@ fn section(command: &Command, parent: &str, examples: &Examples, page: &mut Stri
         *page += &format!("\n**{title}**\n\n```text\n{}\n```\n", lines.join("\n"));
     }
     for verb in visible(command) {
-        section(verb, &path, examples, page);
+        section(verb, &path, examples, described, page);
     }
+}
+
+fn option_list(path: &str, options: &[&Arg], described: &mut Described) -> String {
+    let mut items: Vec<String> = options.iter().map(|option| item(option)).collect();
+    let reference = described.iter().find_map(|(other, theirs)| {
+        let shared = options
+            .iter()
+            .filter(|option| theirs.contains(&item(option)));
+        let names: Vec<String> = shared
+            .map(|option| format!("`--{}`", option.get_long().unwrap()))
+            .collect();
+        if names.len() < SHARED_OPTIONS_MIN {
+            return None;
+        }
+        items.retain(|own| !theirs.contains(own));
+        let (name, anchor) = (
+            other.trim_start_matches("snakepit "),
+            other.replace(' ', "-"),
+        );
+        Some(format!(
+            "- {}: As in [`{name}`](#{anchor}).\n",
+            names.join(", ")
+        ))
+    });
+    let list = format!("{}{}", items.concat(), reference.unwrap_or_default());
+    described.push((path.to_owned(), items));
+    list
 }
 
 /// An argument or an option as an item of a list.

@@ -156,7 +156,7 @@ impl Serialize for EventJson<'_> {
             Payload::CallsRecorded(body) => {
                 put_fields_with(self.event, &CallsWithTimes(body), &mut object)?;
             }
-            payload => put_fields_with(self.event, &Change::with_values(payload), &mut object)?,
+            payload => put_fields_with(self.event, &Change::displayed(payload), &mut object)?,
         }
         object.serialize_entry("hash", &hex(self.hash))?;
         object.end()
@@ -170,7 +170,7 @@ struct CallsWithTimes<'a>(&'a stored::CallsRecorded);
 impl Serialize for CallsWithTimes<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let payload = Payload::CallsRecorded(self.0.clone());
-        let change = serde_json::to_value(Change::with_values(&payload));
+        let change = serde_json::to_value(Change::displayed(&payload));
         let mut change = change.map_err(serde::ser::Error::custom)?;
         let calls = change.get_mut("calls").and_then(Json::as_array_mut);
         for (call, record) in calls.into_iter().flatten().zip(&self.0.calls) {
@@ -186,15 +186,8 @@ pub fn put_fields<M: SerializeMap>(
     with_values: bool,
     object: &mut M,
 ) -> Result<(), M::Error> {
-    let payload = &event.payload;
-    put_fields_with(
-        event,
-        &Change {
-            payload,
-            with_values,
-        },
-        object,
-    )
+    let change = Change::exported(&event.payload, with_values);
+    put_fields_with(event, &change, object)
 }
 
 fn put_fields_with<M: SerializeMap>(
@@ -340,7 +333,7 @@ mod tests {
             }),
             ..Default::default()
         });
-        let json = serde_json::to_value(Change::with_values(&submitted)).unwrap();
+        let json = serde_json::to_value(Change::displayed(&submitted)).unwrap();
         let options =
             json!({"idempotent": false, "retries": 0, "retry_delay_ms": null, "timeout_ms": null});
         assert_eq!(

@@ -11,7 +11,7 @@ use snakepit_storage::StateStore;
 
 use super::entry::{Entry, Kind, Outcome, take_entry};
 use crate::failure::Failure;
-use crate::jobs::preview::preview_json;
+use crate::jobs::preview::preview_value;
 use crate::replica::events::event_at;
 
 /// How much of the journal one request may read, in bytes. An entry counts as at least `ENTRY_BYTES_MIN`.
@@ -142,5 +142,5 @@ fn describe_cut(event: &Event, cut: &JobEntryRecorded) -> JobStep {
 
 fn preview(encoded: &[u8]) -> String {
     let value = StepResult::decode(encoded).unwrap_or_default().value;
-    preview_json(&value.unwrap_or_default().value)
+    preview_value(&value.unwrap_or_default())
 }

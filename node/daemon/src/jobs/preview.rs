@@ -1,6 +1,8 @@
 //! Shortens the values in a job's timeline. Where possible, they stay valid JSON, so that the console can format them.
 
+use prost_types::Any;
 use serde_json::{Map, Value};
+use snakepit_proto::values::{any_to_json, is_packed};
 use snakepit_report::format::{cut, fits};
 
 /// JSON of up to this many characters is returned unchanged.
@@ -11,7 +13,17 @@ const PARSED_BYTES_MAX: usize = 32 << 10;
 /// The maximum lengths of strings and lists, tried in this order until the preview fits.
 const LIMITS: [(usize, usize); 3] = [(600, 20), (150, 8), (40, 3)];
 
-pub(super) fn preview_json(json: &[u8]) -> String {
+/// A packed wrapper is converted first, because its bytes may look like the JSON of another value.
+pub(super) fn preview_value(any: &Any) -> String {
+    if is_packed(any)
+        && let Ok(value) = any_to_json(Some(any), &[])
+    {
+        return preview_json(value.to_string().as_bytes());
+    }
+    preview_json(&any.value)
+}
+
+fn preview_json(json: &[u8]) -> String {
     let text = String::from_utf8_lossy(json);
     if !fits(&text, EXACT_CHARS_MAX)
         && json.len() <= PARSED_BYTES_MAX
@@ -69,6 +81,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_packed_string_of_digits_stays_a_string() {
+        let any = |value: &[u8]| Any {
+            type_url: "type.googleapis.com/google.protobuf.StringValue".into(),
+            value: value.to_vec(),
+        };
+        assert_eq!(preview_value(&any(b"\n\t125000.50")), r#""125000.50""#);
+        assert_eq!(preview_value(&any(br#""json""#)), r#""json""#);
+    }
 
     #[test]
     fn a_long_response_keeps_its_tool_calls() {

@@ -10,7 +10,7 @@ use snakepit_storage::StateStore;
 use super::job_events;
 use super::operations::add_operations;
 use super::outline::last_entry_in_log;
-use super::preview::preview_json;
+use super::preview::preview_value;
 use crate::failure::Failure;
 use crate::replica::events::{event_at, find_last_event};
 use crate::replica::sealing::{decrypt_bytes, step_aad};
@@ -88,13 +88,13 @@ fn describe(
         &step.result,
     )?;
     let result = StepResult::decode(&*bytes)?;
-    let json = result.value.unwrap_or_default().value;
+    let value = result.value.unwrap_or_default();
     Ok(JobStep {
         name: step.step.clone(),
         attempt,
         stored_ms: event.time_ms,
-        result: preview_json(&json),
-        result_bytes: (json.len() + result.binary_value.len()) as u64,
+        result: preview_value(&value),
+        result_bytes: (value.value.len() + result.binary_value.len()) as u64,
         ..JobStep::default()
     })
 }

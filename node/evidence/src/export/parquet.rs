@@ -62,11 +62,7 @@ const SECOND_FORMAT_COLUMNS: usize = 18;
 
 /// The columns of an event, in the order of the schema.
 fn fields(event: &Event, stored: &StoredEvent, with_values: bool) -> [Field; 20] {
-    let payload = &event.payload;
-    let change = serde_json::to_string(&Change {
-        payload,
-        with_values,
-    });
+    let change = serde_json::to_string(&Change::exported(&event.payload, with_values));
     let text = |text: &str| Field::Str(text.into());
     let text_or_null = |value: &str| match value {
         "" => Field::Null,

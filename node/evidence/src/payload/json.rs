@@ -7,7 +7,7 @@ use snakepit_machine::{Payload, Value, json};
 use snakepit_proto::events::schema::{Content, Field, Shape, Type, Wire, shapes};
 use snakepit_proto::{events, hex, values};
 
-use super::values::{Values, add_field, exported_value, has_values};
+use super::values::{Decoder, Values, add_field, displayed_value, exported_value, has_values};
 
 /// Messages that have got more fields since their first release, and the number of the first such field. These fields appear
 /// only if the bytes have them, so that old events keep their JSON, and the verifiers of all releases accept it.
@@ -31,16 +31,26 @@ fn first_added(message: &str) -> u32 {
 
 /// Serializes a change as the field `change`.
 pub(crate) struct Change<'a> {
-    pub payload: &'a Payload,
-    /// Whether to add the field `values`, which verifiers before 0.6.0 reject.
-    pub with_values: bool,
+    payload: &'a Payload,
+    /// `None` omits the field `values`.
+    decoder: Option<Decoder>,
 }
 
 impl<'a> Change<'a> {
-    pub fn with_values(payload: &'a Payload) -> Self {
+    /// With the values as their tool saw them, for output that no verifier recomputes.
+    pub fn displayed(payload: &'a Payload) -> Self {
         Self {
             payload,
-            with_values: true,
+            decoder: Some(displayed_value),
+        }
+    }
+
+    /// By the rules of exports and receipts. Verifiers before 0.6.0 reject the field `values`.
+    pub fn exported(payload: &'a Payload, with_values: bool) -> Self {
+        let decoder: Decoder = exported_value;
+        Self {
+            payload,
+            decoder: with_values.then_some(decoder),
         }
     }
 }
@@ -61,7 +71,8 @@ impl Serialize for Change<'_> {
             bytes,
             first_added: first_added(self.payload.name()),
             values_of: Some(self.payload.name())
-                .filter(|kind| self.with_values && has_values(kind)),
+                .filter(|kind| has_values(kind))
+                .zip(self.decoder),
         }
         .serialize(serializer)
     }
@@ -73,8 +84,8 @@ struct Message<'a> {
     bytes: &'a [u8],
     /// See [`ADDED_FIELDS`].
     first_added: u32,
-    /// The kind of the event, if its values shall be added.
-    values_of: Option<&'static str>,
+    /// The kind of the event and the decoder of its values, if they shall be added.
+    values_of: Option<(&'static str, Decoder)>,
 }
 
 impl Serialize for Message<'_> {
@@ -92,10 +103,10 @@ impl Serialize for Message<'_> {
             if contents.is_empty() && *number >= self.first_added {
                 continue;
             }
-            if let (Some(kind), Type::Bytes) = (self.values_of, field.kind) {
+            if let (Some((kind, decoder)), Type::Bytes) = (self.values_of, field.kind) {
                 for content in &contents {
                     if let Content::Bytes(bytes) = content {
-                        add_field(&mut values, kind, &field.name, bytes, exported_value);
+                        add_field(&mut values, kind, &field.name, bytes, decoder);
                     }
                 }
             }

@@ -15,7 +15,7 @@ use snakepit_proto::values::{bytes_to_json, is_packed, parse_json, to_json_text}
 pub(crate) type Values = Map<String, Json>;
 
 /// Converts a value and its binary payload: [`exported_value`] or [`displayed_value`].
-type Decoder = fn(&Any, &[u8]) -> Json;
+pub(super) type Decoder = fn(&Any, &[u8]) -> Json;
 
 /// The message that a field of bytes holds.
 #[derive(Clone, Copy)]
@@ -181,7 +181,7 @@ fn chunk_value(chunk: &ToolChunk) -> Option<Json> {
 }
 
 /// A value as its tool saw it. The export format differs in one case: it reads a packed wrapper as JSON if it can.
-fn displayed_value(any: &Any, payload: &[u8]) -> Json {
+pub(super) fn displayed_value(any: &Any, payload: &[u8]) -> Json {
     if payload.is_empty()
         && is_packed(any)
         && let Some(content) = wrapped(&any.type_url, &any.value)

@@ -78,12 +78,12 @@ def _read(line: bytes, position: int, form: Form) -> Event:
     return Event(data, shown_hash)
 
 
-def readable_event(data: bytes, with_values: bool) -> dict[str, object]:
+def readable_event(data: bytes, with_values: bool, *, for_display: bool = False) -> dict[str, object]:
     """The readable fields of a stored event. Raises Damaged."""
     event = _wire.decode(EVENT, data)
     shown = readable(event)
     if with_values:
-        add_values(shown, event)
+        add_values(shown, event, for_display=for_display)
     return shown
 
 

@@ -161,7 +161,8 @@ def _check_events(file: BinaryIO, statement: Statement, on_event: Callable[[Even
         parts = [event["cause"], event["change"], *event["change"].get("calls", ())]
         codes |= {part["code"] for part in parts if part.get("code")}
         if on_event is not None:
-            on_event(event)
+            data = from_base64(_text(fields, "bytes")) or b""
+            on_event(readable_event(data, with_values=True, for_display=True))
     if (count, position, revision) != (statement.events, statement.position, statement.revision):
         raise Fault(
             f"the receipt has {count} events up to revision {revision}, "

@@ -16,6 +16,8 @@ from ._reals import Real
 from ._wire import Damaged, Fields, split
 
 Values = dict[str, object]
+# Converts a `google.protobuf.Any` and its binary payload.
+_Decoder = Callable[[bytes, bytes], object]
 
 _SEALED: Final = b"snakepit-sealed/"
 # The payload of a step that has changed a transaction begins with this line.
@@ -48,17 +50,17 @@ class _Message:
         return {entry.text(1): entry.data(2) for entry in map(_Message, self.contents[field])}
 
 
-def _request(values: Values, name: str, request: _Message) -> None:
+def _request(values: Values, name: str, request: _Message, decode: _Decoder) -> None:
     payloads = request.map(6)
-    arguments = {key: _value(value, payloads.pop(key, b"")) for key, value in request.map(3).items()}
+    arguments = {key: decode(value, payloads.pop(key, b"")) for key, value in request.map(3).items()}
     values[name] = arguments | {key: show_bytes(payload) for key, payload in payloads.items()}
     if optional := request.map(102):
-        values[f"{name}_if_declared"] = {key: _value(value, b"") for key, value in optional.items()}
+        values[f"{name}_if_declared"] = {key: decode(value, b"") for key, value in optional.items()}
 
 
-def _response(values: Values, name: str, response: _Message) -> None:
+def _response(values: Values, name: str, response: _Message, decode: _Decoder) -> None:
     if response.numbers.get(1):
-        values[name] = _value(response.data(2), response.data(6))
+        values[name] = decode(response.data(2), response.data(6))
     elif response.contents[100]:
         error = _Message(response.data(100))
         values["error"] = {"type": error.text(1), "message": error.text(2)}
@@ -66,7 +68,7 @@ def _response(values: Values, name: str, response: _Message) -> None:
         values["error"] = {"type": "", "message": response.text(3)}
 
 
-def _chunk(values: Values, name: str, chunk: _Message) -> None:
+def _chunk(values: Values, name: str, chunk: _Message, _: _Decoder) -> None:
     data = chunk.data(2)
     if not data and chunk.numbers.get(3):
         return
@@ -78,11 +80,11 @@ def _chunk(values: Values, name: str, chunk: _Message) -> None:
     cast("list[object]", values.setdefault(name, [])).append(item)
 
 
-def _step_result(values: Values, name: str, result: _Message) -> None:
+def _step_result(values: Values, name: str, result: _Message, decode: _Decoder) -> None:
     value, payload = _Message(result.data(1)), result.data(2)
     if payload.startswith(_STEP_WRITES):
         payload = payload.split(b"\n", 1)[-1]
-    values[name] = _value(result.data(1), payload)
+    values[name] = decode(result.data(1), payload)
     if value.data(1).endswith(_COMPRESSED) and not value.data(2):
         with suppress(zlib.error, NotJson):
             inflater = zlib.decompressobj()
@@ -92,7 +94,7 @@ def _step_result(values: Values, name: str, result: _Message) -> None:
 
 
 # The fields that hold values. node/evidence/src/payload/values.rs has the same table.
-VALUE_FIELDS: Final[tuple[tuple[str, str, Callable[[Values, str, _Message], None]], ...]] = (
+VALUE_FIELDS: Final[tuple[tuple[str, str, Callable[[Values, str, _Message, _Decoder], None]], ...]] = (
     ("CallStarted", "arguments", _request),
     ("CallEnded", "result", _response),
     ("CallChunksPut", "chunks", _chunk),
@@ -104,25 +106,38 @@ VALUE_FIELDS: Final[tuple[tuple[str, str, Callable[[Values, str, _Message], None
 )
 
 
-def values_of(kind: str, payload: Fields) -> Values | None:
-    """The values of an event, except for encrypted ones; None if its kind has none."""
-    rows = [(field, decode) for event, field, decode in VALUE_FIELDS if event == kind]
+def values_of(kind: str, payload: Fields, *, for_display: bool = False) -> Values | None:
+    """The values of an event, except for encrypted ones; None if its kind has none.
+
+    They follow the rules of the export format. With `for_display`, they are as their tool saw them.
+    """
+    rows = [(field, add) for event, field, add in VALUE_FIELDS if event == kind]
     values: Values = {}
-    for field, decode in rows:
+    for field, add in rows:
         contents = payload[field]
         for data in contents if isinstance(contents, list) else [contents]:
             if data and not data.startswith(_SEALED):
                 # Bytes that aren't the expected message have no value.
                 with suppress(Damaged, UnicodeDecodeError):
-                    decode(values, field, _Message(data))
+                    add(values, field, _Message(data), _displayed_value if for_display else _value)
     return values if rows else None
 
 
-def add_values(shown: dict[str, Any], event: Fields) -> None:
+def add_values(shown: dict[str, Any], event: Fields, *, for_display: bool = False) -> None:
     """Add the values of a decoded event to its readable fields."""
-    values = values_of(shown["event"], event["payload"][1])
+    values = values_of(shown["event"], event["payload"][1], for_display=for_display)
     if values is not None:
         shown["change"]["values"] = values
+
+
+def _displayed_value(encoded: bytes, payload: bytes) -> object:
+    """Like `_value`, except that a packed wrapper keeps its type even if its bytes are also valid JSON."""
+    message = _Message(encoded)
+    _, package, name = message.data(1).rpartition(b"google.protobuf.")
+    if package and not payload:
+        with suppress(Damaged):
+            return _wrapped(name, message.data(2))
+    return _value(encoded, payload)
 
 
 def _value(encoded: bytes, payload: bytes) -> object:

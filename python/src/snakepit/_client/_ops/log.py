@@ -65,7 +65,7 @@ class LogEvent:
         event = events.Event.FromString(self.data)
         payload = event.WhichOneof("payload")
         fields = fields_of(getattr(event, payload)) if payload else {}
-        values = values_of(self.kind, fields)
+        values = values_of(self.kind, fields, for_display=True)
         if values is not None:
             text = to_text(values).encode()
             try:

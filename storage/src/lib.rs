@@ -19,7 +19,7 @@
 //! | [`codec`] | All byte formats |
 //! | [`lineage`], [`identity`] | Which history a cluster has; which node owns a data directory, and its layout |
 //! | [`tree`], `records` | The Merkle tree; the records that the stores exchange with Raft |
-//! | [`file_store`], `wal`, `rocks`, [`priority`], `sync`, [`error`] | Local or remote files, RocksDB's WALs and options, CPU priorities, locks and errors |
+//! | [`file_store`], `wal`, `rocks`, [`temporary`], [`priority`], `sync`, [`error`] | Local or remote files, RocksDB's WALs and options, space for temporary files, CPU priorities, locks and errors |
 
 pub mod backup;
 pub mod base;
@@ -44,6 +44,7 @@ mod sha256;
 pub mod snapshot;
 pub mod state_store;
 mod sync;
+pub mod temporary;
 pub mod traits;
 pub mod tree;
 mod wal;

@@ -75,6 +75,9 @@ pub fn main() -> ExitCode {
         Err(error) => return report(&failed!("cannot start threads: {error}")),
     };
     let Cli { globals, verb } = cli;
+    if !matches!(verb, Verb::Node(_)) {
+        snakepit_storage::replay::on_memory_fallback(output::print_note);
+    }
     let result = runtime.block_on(commands::run(&Context { globals }, verb));
     runtime.shutdown_timeout(SHUTDOWN_MAX);
     match result {

@@ -87,11 +87,11 @@ def test_a_large_state_spills_to_disk(tmp_path: Path, monkeypatch: pytest.Monkey
 
         monkeypatch.setenv("TMPDIR", str(tmp_path))
         os.utime(tmp_path, (0, 0))
-        cli.run("log", "verify")
+        assert "TMPDIR" not in cli.run("log", "verify").stderr
         assert tmp_path.stat().st_mtime > 0
         text = cli.run("log", "state", "--at", "0s", "-o", "json").stdout
         assert [len(row["value"]) for row in json.loads(text)] == [5, *[len(value)] * 3]
         assert not list(tmp_path.iterdir())
 
         monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
-        cli.run("log", "verify")
+        assert cli.run("log", "verify").stderr.count("set TMPDIR") == 1

@@ -11,6 +11,7 @@
 mod claims;
 mod maker;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
 
@@ -129,12 +130,22 @@ impl Base {
         store: &Store,
         state: &StateStore,
         is_first: bool,
-        on_read: OnRead<'_>,
+        on_read: &mut dyn FnMut(u64) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut import = state.import_base();
-        let content = self.read(self.open(store), on_read, |record| match record {
-            Record::Index(..) if !is_first => Ok(()),
-            record => import.push(record),
+        // An error of `on_read` ends the import before the next record.
+        let stop = Cell::new(None::<io::Error>);
+        let mut on_read = |bytes: u64| {
+            if let Err(error) = on_read(bytes) {
+                stop.set(Some(error));
+            }
+        };
+        let content = self.read(self.open(store), &mut on_read, |record| {
+            match (stop.take(), record) {
+                (Some(error), _) => Err(error),
+                (None, Record::Index(..)) if !is_first => Ok(()),
+                (None, record) => import.push(record),
+            }
         })?;
         import.finish(&content.header)
     }

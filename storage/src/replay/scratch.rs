@@ -42,15 +42,40 @@ impl Scratch {
         Ok(Self { db, dir })
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.dir.path
+    }
+
+    /// The size of its files.
+    pub(super) fn bytes(&self) -> u64 {
+        let files = fs::read_dir(self.path()).into_iter().flatten().flatten();
+        files
+            .map(|file| file.metadata().map_or(0, |metadata| metadata.len()))
+            .sum()
+    }
+
     /// Write entries, and delete those without a value. They are sorted, so they can bypass the write buffer.
     pub(super) fn ingest<B: AsRef<[u8]>>(
         &self,
         changes: &BTreeMap<B, Option<B>>,
     ) -> Result<(), rocksdb::Error> {
-        let path = self.dir.path.join("incoming");
+        let path = self.path().join("incoming");
+        let result = self.ingest_through(&path, changes);
+        if result.is_err() {
+            // It may have taken the last bytes of the disk.
+            let _ = fs::remove_file(&path);
+        }
+        result
+    }
+
+    fn ingest_through<B: AsRef<[u8]>>(
+        &self,
+        path: &Path,
+        changes: &BTreeMap<B, Option<B>>,
+    ) -> Result<(), rocksdb::Error> {
         let options = options();
         let mut table = SstFileWriter::create(&options);
-        table.open(&path)?;
+        table.open(path)?;
         for (key, value) in changes {
             match value {
                 Some(value) => table.put(key, value)?,
@@ -139,5 +164,14 @@ mod tests {
         assert_eq!(count(), 3);
         drop(in_use);
         assert_eq!(count(), 1);
+    }
+
+    #[test]
+    fn a_failed_write_leaves_no_file() {
+        let parent = tempfile::tempdir().unwrap();
+        let scratch = Scratch::create(parent.path()).unwrap();
+        // RocksDB refuses to finish a table without entries.
+        assert!(scratch.ingest::<Vec<u8>>(&BTreeMap::new()).is_err());
+        assert!(!scratch.path().join("incoming").exists());
     }
 }

@@ -3,18 +3,39 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::{Once, OnceLock};
 use std::{io, iter};
 
 use rocksdb::{IteratorMode, ReadOptions};
 
 use super::scratch::{Scratch, default_parents};
+use crate::temporary::{KEPT_FREE_BYTES, free_bytes};
 
 const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// Estimated memory of an entry besides its key and value.
 const ENTRY_BYTES: usize = 96;
 
 pub(super) type Bytes = Box<[u8]>;
+
+/// Like a logger, this belongs to the process.
+static FALLBACK_NOTES: OnceLock<fn(&str)> = OnceLock::new();
+
+/// Call `notes` the first time that a replay of this process can't use the disk. By default, each one logs a warning.
+pub fn on_memory_fallback(notes: fn(&str)) {
+    let _ = FALLBACK_NOTES.set(notes);
+}
+
+fn report_fallback(error: &io::Error) {
+    static FIRST: Once = Once::new();
+    let note = format!(
+        "the replay continues in memory, because it cannot write temporary files: {error}; to use less memory, set TMPDIR to a disk with more space"
+    );
+    match FALLBACK_NOTES.get() {
+        Some(notes) => FIRST.call_once(|| notes(&note)),
+        None => tracing::warn!("{note}"),
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct SpillMap {
@@ -23,6 +44,7 @@ pub(super) struct SpillMap {
     memory_bytes: usize,
     memory_bytes_max: usize,
     parents: Vec<PathBuf>,
+    kept_free_bytes: u64,
     disk: Option<Scratch>,
 }
 
@@ -33,13 +55,14 @@ impl Default for SpillMap {
 }
 
 impl SpillMap {
-    /// An empty map that spills into the first of `parents` that is writable.
+    /// An empty map that spills into the first of `parents` that is writable and has room.
     pub(super) fn new(memory_bytes_max: usize, parents: Vec<PathBuf>) -> Self {
         Self {
             memory: BTreeMap::new(),
             memory_bytes: 0,
             memory_bytes_max,
             parents,
+            kept_free_bytes: KEPT_FREE_BYTES,
             disk: None,
         }
     }
@@ -84,9 +107,12 @@ impl SpillMap {
             self.memory.remove(&key)
         };
         self.memory_bytes -= replaced.as_ref().map_or(0, size);
-        if self.memory_bytes > self.memory_bytes_max && self.spill().is_err() {
+        if self.memory_bytes > self.memory_bytes_max
+            && let Err(error) = self.spill()
+        {
             // Nothing is lost, and a machine whose disk is full or read-only may well have enough memory.
             self.memory_bytes_max = usize::MAX;
+            report_fallback(&error);
         }
     }
 
@@ -100,14 +126,43 @@ impl SpillMap {
 
     fn spill(&mut self) -> io::Result<()> {
         if self.disk.is_none() {
-            let mut parents = self.parents.iter();
-            self.disk = parents.find_map(|parent| Scratch::create(parent).ok());
+            self.disk = Some(self.create_scratch()?);
         }
         let disk = self.disk.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        self.check_room(disk.path(), disk.bytes())?;
         disk.ingest(&self.memory).map_err(io::Error::other)?;
         self.memory.clear();
         self.memory_bytes = 0;
         Ok(())
+    }
+
+    fn create_scratch(&self) -> io::Result<Scratch> {
+        let mut problems = Vec::new();
+        for parent in &self.parents {
+            // This comes before the check, because it deletes the files of interrupted replays.
+            let scratch = Scratch::create(parent)
+                .map_err(|error| io::Error::other(format!("{}: {error}", parent.display())));
+            match scratch.and_then(|scratch| self.check_room(parent, 0).map(|()| scratch)) {
+                Ok(scratch) => return Ok(scratch),
+                Err(error) => problems.push(error.to_string()),
+            }
+        }
+        Err(io::Error::other(problems.join(", and ")))
+    }
+
+    /// Fail unless the disk has room for the entries in memory, and for a compaction that copies everything.
+    fn check_room(&self, dir: &Path, stored_bytes: u64) -> io::Result<()> {
+        let needed =
+            (stored_bytes + 2 * self.memory_bytes as u64).saturating_add(self.kept_free_bytes);
+        let free = free_bytes(dir);
+        if free >= needed {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "{} has only {} MiB free, which a node on this disk may need",
+            dir.display(),
+            free >> 20
+        )))
     }
 }
 
@@ -151,6 +206,7 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let parents = vec![parent.path().join("missing"), parent.path().to_owned()];
         let mut map = SpillMap::new(100 * (ENTRY_BYTES + 8), parents);
+        map.kept_free_bytes = 0;
         for number in 0..1_000_u32 {
             let bytes = Bytes::from(number.to_be_bytes());
             map.set(bytes.clone(), Some(bytes));
@@ -158,5 +214,24 @@ mod tests {
             assert_eq!(map.disk.is_some(), number >= 100);
         }
         assert_eq!(map.range([0].into()..[1].into()).flatten().count(), 1_000);
+    }
+
+    #[test]
+    fn each_spill_leaves_the_reserve_free() {
+        // The disk is short of space from the start, or only after some spills.
+        for short_from in [0, 500_u32] {
+            let parent = tempfile::tempdir().unwrap();
+            let parents = vec![parent.path().to_owned()];
+            let mut map = SpillMap::new(99 * (ENTRY_BYTES + 8), parents);
+            for number in 0..1_000_u32 {
+                map.kept_free_bytes = if number < short_from { 0 } else { u64::MAX };
+                let bytes = Bytes::from(number.to_be_bytes());
+                map.set(bytes.clone(), Some(bytes));
+            }
+            assert_eq!(map.memory.len(), 1_000 - short_from as usize);
+            assert_eq!(map.range([0].into()..[1].into()).flatten().count(), 1_000);
+            let directories = std::fs::read_dir(parent.path()).unwrap().count();
+            assert_eq!(directories, usize::from(short_from > 0));
+        }
     }
 }

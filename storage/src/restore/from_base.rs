@@ -80,7 +80,7 @@ pub(super) fn load(
         return Ok(None);
     }
     base.load(store, state, lost > 0, &mut |bytes| {
-        drop(on_step(Step::BaseRead(bytes), state))
+        on_step(Step::BaseRead(bytes), state)
     })?;
     while position < base.position {
         let limit = (base.position - position).min(BATCH_EVENTS as u64) as usize;

@@ -54,7 +54,7 @@ pub use self::pins::is_unavailable;
 pub use self::rows::{CachedRows, LatestRows};
 pub use self::scrub::EventCheck;
 pub(crate) use self::snapshots::OlderSnapshot;
-pub use self::space::{DiskUsage, free_bytes};
+pub use self::space::DiskUsage;
 pub use self::tree::LogHead;
 pub use self::view::StateView;
 pub use crate::codec::RowBytes;
@@ -70,6 +70,7 @@ use crate::segment::SegmentFolder;
 pub use crate::segment::{is_lost, is_unreachable};
 use crate::snapshot::{OtherSnapshots, SnapshotFolder, SnapshotManifest};
 use crate::sync::{lock, read};
+pub use crate::temporary::free_bytes;
 use crate::traits::{JobListener, StateStorage};
 use crate::{fold, rocks, wal};
 

@@ -14,6 +14,7 @@ use super::db::StateDb;
 use super::{StateStore, columns};
 use crate::codec::keys::RowColumn;
 use crate::error::rocksdb_error;
+use crate::temporary::free_bytes;
 
 /// The disk space of a node's data, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,11 +94,6 @@ impl StateStore {
             .saturating_sub(usage.rows + usage.events + usage.indexes);
         Ok(usage)
     }
-}
-
-/// The free bytes on the disk of a path; the largest number if they are unknown.
-pub fn free_bytes(path: &Path) -> u64 {
-    rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Whether the rows of a column have at most `room` bytes without compression.

@@ -14,6 +14,7 @@ use snakepit_storage::backup::Manifest;
 use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step,
 };
+use snakepit_storage::temporary::SpaceLimit;
 
 use super::{keys, progress};
 use crate::keys::SIGNING_KEY;
@@ -54,6 +55,7 @@ pub async fn rehearse(
     };
     let dir =
         tempfile::tempdir().map_err(Error::file("create a directory in", &std::env::temp_dir()))?;
+    let space = SpaceLimit::of(dir.path());
     let node = FirstNode {
         dir: dir.path().join("data"),
         cluster_id: manifest.cluster_id.clone(),
@@ -74,6 +76,7 @@ pub async fn rehearse(
         let (mut progress, mut missing) = (progress(source.position(), notes), 0);
         let restored = restore::restore(&source, &node, options, &mut |step, state| {
             proceed()?;
+            space.check()?;
             match step {
                 // The keys stay where they are, because nobody would overwrite these copies.
                 Step::Recorded => {

@@ -25,6 +25,7 @@ use snakepit_proto::hex;
 use snakepit_report::file::AtomicFile;
 use snakepit_report::format::time;
 use snakepit_report::{Error, Result, failed};
+use snakepit_storage::temporary::SpaceLimit;
 
 use super::form::Form;
 use super::writer::decode_whole;
@@ -57,6 +58,8 @@ const SCHEMA: &str = "message event {
     optional binary cause_code (string);
     optional binary cause_tool_version (string);
 }";
+/// How much of a table's temporary copy is written between two checks of the free space.
+const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 /// Tables of the second format have only this many of the columns.
 const SECOND_FORMAT_COLUMNS: usize = 18;
 
@@ -198,8 +201,14 @@ pub(crate) fn unpack(table: &Path, lines: &Path) -> Result {
         return Err(foreign(&"another program wrote it"));
     }
     let mut out = BufWriter::new(File::create(lines).map_err(Error::file("write", lines))?);
+    let (space, mut unchecked_bytes) = (SpaceLimit::of(lines), 0);
     for row in reader.into_iter() {
         let line = row.and_then(line).map_err(|error| foreign(&error))?;
+        unchecked_bytes += line.get().len();
+        if unchecked_bytes > UNCHECKED_BYTES_MAX {
+            space.check().map_err(Error::failed)?;
+            unchecked_bytes = 0;
+        }
         writeln!(out, "{line}").map_err(Error::file("write", lines))?;
     }
     out.flush().map_err(Error::file("write", lines))

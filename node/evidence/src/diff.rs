@@ -33,7 +33,8 @@ pub async fn states_to_compare(
     Ok([before, state_at(source, None, to, notes).await?])
 }
 
-/// Replay the sessions that have changed between two moments; `None` if a full replay is cheaper.
+/// Replay the sessions that have changed between two moments; `None` if a full replay is cheaper, or if a session
+/// lacks events.
 async fn replay_changed(
     source: &LogSource,
     [from, to]: [Moment; 2],
@@ -52,12 +53,22 @@ async fn replay_changed(
     let (mut progress, mut count) = (Progress::new(notes), 0);
     for id in sessions {
         let mut events = source.events(EventQuery::range(1, from.max(to)).in_session(&id))?;
+        let mut revision = 0;
         while let Some(stored) = events.try_next().await? {
             let stored = for_replay(stored)?;
+            let mut fed = None;
             for (rows, last) in [(&mut before, from), (&mut after, to)] {
                 if stored.position <= last {
-                    rows.feed(&stored).map_err(Error::failed)?;
+                    fed = Some(rows.feed(&stored).map_err(Error::failed)?);
                 }
+            }
+            // One session's events have no hash chain, so only their revisions can show a gap.
+            if let Some(event) = fed.filter(|event| event.session_id == id) {
+                let is_first = matches!(event.payload, Payload::SessionCreated(_));
+                if !is_first && event.revision != revision + 1 {
+                    return Ok(None);
+                }
+                revision = event.revision;
             }
             count += 1;
             progress.events("replayed", count, 0);

@@ -93,3 +93,26 @@ def test_each_denial_and_export_is_recorded_once(tmp_path: Path) -> None:
     assert counted == LIMIT + 20 + len(denials)
     exports = [(it["operation"], it["session"]) for it in records(folder, "eve", "export")]
     assert exports == [("ExportSession", "open"), ("ReadEvents", "")]
+
+
+@needs_nodes
+def test_a_diff_crowds_out_no_export(tmp_path: Path) -> None:
+    snakepit("cluster", "keygen", str(tmp_path / "node.key"))
+    settings = {"SNAKEPIT_NODE__KEY": str(tmp_path / "node.key"), "SNAKEPIT_LOG__FORMAT": "json"}
+    folder = tmp_path / "cluster"
+    with local_cluster(dir=folder, environment=settings) as cluster, cluster.connect() as client:
+        auditor = Cli(Cli(cluster.endpoints[0]).add_user("eve", "--role", "auditor"))
+        for number in range(LIMIT + 20):
+            client.create_session(f"s{number}")
+        *_, last = client.log()
+        client.create_session("patient")
+        auditor.run("log", "diff", 1, last.position)
+        auditor.run("session", "export", "patient")
+        auditor.run("log", "export", "-s", "patient", "--out", tmp_path / "receipt")
+        auditor.run("log", "export", "-s", "patient")
+        auditor.run("log", "export", "--out", tmp_path / "events")
+
+    exports = [it for it in records(folder, "eve", "export") if "suppressed" not in it]
+    named = [it["operation"] for it in exports if it["session"] == "patient"]
+    assert set(named) == {"ExportSession", "GetCheckpoint", "ReadEvents"}
+    assert (exports[-1]["operation"], exports[-1]["session"]) == ("ReadEvents", "")

@@ -21,7 +21,7 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// Maximum length of a text that a caller can choose.
 const TEXT_CHARS: usize = 512;
 
-/// What a record is about. Each user has a separate limit for each kind.
+/// What a record is about. Each user has a separate limit for each kind, and for each operation that exports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     /// The caller could not be authenticated.
@@ -30,6 +30,8 @@ pub(crate) enum Kind {
     Denial,
     /// A bulk read of the log or of the state.
     Export,
+    /// An export of one session's events up to a position. A diff makes one for each changed session.
+    SessionPast,
     /// A read of one event or one call. The console and `blame` make many.
     Lookup,
 }
@@ -39,21 +41,21 @@ impl Kind {
         match self {
             Self::Rejection => "rejection",
             Self::Denial => "denial",
-            Self::Export => "export",
+            Self::Export | Self::SessionPast => "export",
             Self::Lookup => "lookup",
         }
     }
 
     fn records_per_window(self) -> u64 {
         match self {
-            Self::Denial | Self::Export => 600,
+            Self::Denial | Self::Export | Self::SessionPast => 600,
             Self::Rejection | Self::Lookup => 6,
         }
     }
 }
 
-/// The number of requests in the current window. The keys are authenticated users, so there are few.
-static COUNTS: Mutex<BTreeMap<(Kind, String), u64>> = Mutex::new(BTreeMap::new());
+/// The number of requests in the current window, by kind, user and operation. Users are authenticated, so there are few.
+static COUNTS: Mutex<BTreeMap<(Kind, String, String), u64>> = Mutex::new(BTreeMap::new());
 
 /// Who asked for what. Texts are empty if they are unknown.
 #[derive(Clone, Copy, Debug, Default)]
@@ -104,12 +106,12 @@ impl<'a> Access<'a> {
         let refusal_code = match kind {
             Kind::Rejection => Some("unauthenticated"),
             Kind::Denial => Some("permission_denied"),
-            Kind::Export | Kind::Lookup => None,
+            Kind::Export | Kind::SessionPast | Kind::Lookup => None,
         };
         if let Some(code) = refusal_code {
             metrics::counter!("snakepit_refused_requests_total", "code" => code).increment(1);
         }
-        if count(kind, self.user) > kind.records_per_window() {
+        if count(kind, self.user, self.operation) > kind.records_per_window() {
             return;
         }
         let (access, user, operation) = (kind.name(), self.user, self.operation);
@@ -125,7 +127,12 @@ impl<'a> Access<'a> {
 }
 
 /// Counts a request, and returns its number in the window. The first request of all begins the window.
-fn count(kind: Kind, user: &str) -> u64 {
+fn count(kind: Kind, user: &str, operation: &str) -> u64 {
+    // A caller could multiply the other limits by trying every method.
+    let operation = match kind {
+        Kind::Export | Kind::SessionPast => operation,
+        Kind::Rejection | Kind::Denial | Kind::Lookup => "",
+    };
     let mut counts = COUNTS.locked();
     if counts.is_empty() {
         tasks::spawn(async {
@@ -133,7 +140,9 @@ fn count(kind: Kind, user: &str) -> u64 {
             report_suppressed();
         });
     }
-    let count = counts.entry((kind, user.to_owned())).or_default();
+    let count = counts
+        .entry((kind, user.to_owned(), operation.to_owned()))
+        .or_default();
     *count += 1;
     *count
 }
@@ -141,15 +150,15 @@ fn count(kind: Kind, user: &str) -> u64 {
 /// Ends the window, and logs how many records were over each limit.
 pub(crate) fn report_suppressed() {
     let counts = std::mem::take(&mut *COUNTS.locked());
-    for ((kind, user), count) in counts {
+    for ((kind, user, operation), count) in counts {
         let access = kind.name();
         match (count.saturating_sub(kind.records_per_window()), kind) {
             (0, _) => {}
             (suppressed, Kind::Lookup) => {
-                tracing::info!(target: TARGET, access, user, suppressed, "omitted records")
+                tracing::info!(target: TARGET, access, user, operation, suppressed, "omitted records")
             }
             (suppressed, _) => {
-                tracing::warn!(target: TARGET, access, user, suppressed, "omitted records")
+                tracing::warn!(target: TARGET, access, user, operation, suppressed, "omitted records")
             }
         }
     }

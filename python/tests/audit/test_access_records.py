@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
@@ -16,6 +17,7 @@ from tests.audit import payout_tools
 from tests.audit.commands import Cli
 from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import local_cluster, metric, needs_nodes
+from tests.support.waiting import wait_until
 
 LIMIT = 600
 
@@ -74,6 +76,9 @@ def test_each_denial_and_export_is_recorded_once(tmp_path: Path) -> None:
             auditor.run("job", "show", "theirs@team/1")
             Cli(ann).run("job", "show", "theirs@team/1", code=1)
 
+            cli.run("user", "rm", "eve")
+            wait_until(lambda: subprocess.run(auditor.words("user", "ls"), check=False).returncode)
+
     denials = records(folder, "ann", "denial")
     assert [(it["operation"], it["session"]) for it in denials] == [
         ("GetVariable", "open"),
@@ -93,6 +98,9 @@ def test_each_denial_and_export_is_recorded_once(tmp_path: Path) -> None:
     assert counted == LIMIT + 20 + len(denials)
     exports = [(it["operation"], it["session"]) for it in records(folder, "eve", "export")]
     assert exports == [("ExportSession", "open"), ("ReadEvents", "")]
+    assert any(
+        it.get("detail", "").startswith("claims to be user eve: ") for it in records(folder, "", "rejection")
+    )
 
 
 @needs_nodes

@@ -56,7 +56,7 @@ pub(crate) use self::relay::Members;
 pub(crate) use self::revocation::Revocation;
 use self::revocation::until_revoked;
 pub(crate) use self::token::is_malformed_token;
-use self::token::take_token;
+use self::token::{ClaimedUser, take_token};
 use self::users::TokenHash;
 pub(crate) use self::users::Users;
 pub(crate) use self::web::{WebCaller, WebGate};
@@ -140,6 +140,9 @@ impl Gate {
     ) -> Result<(Option<TokenHash>, Permission), Status> {
         if self.users.is_some() {
             relay::extract_target(request);
+        }
+        if let Some(claimed) = ClaimedUser::of(request.headers()) {
+            request.extensions_mut().insert(claimed);
         }
         let token = match take_token(request.headers_mut()) {
             _ if self.users.is_none() => None,
@@ -253,7 +256,9 @@ impl Gate {
             .and_then(|path| path.rsplit('/').next())
             .unwrap_or_default();
         let peer = Remote::address_in(request.extensions());
-        Access::at_gate(&user, method, peer).record_error(&status);
+        let claimed = request.extensions().get::<ClaimedUser>();
+        let claimed = claimed.map(|user| user.0.as_str());
+        Access::at_gate(&user, method, peer).record_error_of(claimed, &status);
         status.into_http()
     }
 }

@@ -47,6 +47,19 @@ pub(crate) fn is_malformed_token(status: &Status) -> bool {
         .is_some_and(<dyn Error>::is::<MalformedToken>)
 }
 
+/// The user whom a request's token names. Nobody has checked this, so it is only for the record of a rejection.
+#[derive(Clone, Debug)]
+pub(super) struct ClaimedUser(pub(super) String);
+
+impl ClaimedUser {
+    /// `None` unless the token has the usual form, so that no part of a secret can pass for a name.
+    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
+        let token = bearer_token(headers.get(AUTHORIZATION)?.to_str().ok()?)?;
+        let (name, secret) = token.strip_prefix(PREFIX)?.split_once('_')?;
+        (secret.len() == SECRET_CHARS).then(|| Self(name.to_owned()))
+    }
+}
+
 fn find_token(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     if let Some(token) = values.find_map(|value| bearer_token(value.to_str().ok()?)) {

@@ -13,7 +13,9 @@ use tonic::{Code, Status};
 use super::permissions::required_permission;
 use super::revocation::Revocation;
 use super::users::{TokenHash, Users};
-use super::{NODE_KEY_USER, connection_limit_message, cross_origin, denied, take_token};
+use super::{
+    ClaimedUser, NODE_KEY_USER, connection_limit_message, cross_origin, denied, take_token,
+};
 use crate::failure::Failure;
 use crate::gate::warnings::warn_about_principal;
 use crate::listen::{Caller, Remote, Untrusted};
@@ -75,10 +77,12 @@ impl WebGate {
     ///
     /// Returns a status with the reason for the rejection and a hint.
     pub(crate) async fn check(&self, request: &mut Parts) -> Result<WebCaller, Status> {
+        let claimed = ClaimedUser::of(&request.headers).map(|user| user.0);
         let result = self.authenticate(request).await;
         let peer = Remote::address_in(&request.extensions);
         let access = Access::at_gate("", LISTENER, peer);
-        let credential = result.inspect_err(|status| access.record_error(status))?;
+        let credential =
+            result.inspect_err(|status| access.record_error_of(claimed.as_deref(), status))?;
         Ok(WebCaller { credential, peer })
     }
 

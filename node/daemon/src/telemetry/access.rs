@@ -101,6 +101,17 @@ impl<'a> Access<'a> {
         }
     }
 
+    /// Like [`Self::record_error`]. A rejection also has the user whom its token names, who may have been removed.
+    pub(crate) fn record_error_of(self, claimed_user: Option<&str>, status: &Status) {
+        match (claimed_user, status.code()) {
+            (Some(name), Code::Unauthenticated) => {
+                let detail = format!("claims to be user {name}: {}", status.message());
+                self.record(Kind::Rejection, &detail);
+            }
+            _ => self.record_error(status),
+        }
+    }
+
     /// Writes a record, or counts it if the user is over the limit. `detail` is the reason, or what was read.
     pub(crate) fn record(self, kind: Kind, detail: &str) {
         let refusal_code = match kind {

@@ -77,5 +77,5 @@ def test_a_deployer_sees_causes_but_cannot_manage_users(deployer: Deployer, tmp_
         assert "No module named 'missing'" in shown["cause"]
         assert "import missing" in shown["output"]
 
-        for words in (["user", "add", "eve"], ["user", "ls"], ["call", "about"]):
+        for words in (["user", "add", "eve"], ["user", "set", "ci", "--role", "admin"], ["call", "about"]):
             assert "do not allow this request" in fails(deployer.start(*words))

@@ -13,7 +13,7 @@ const NAMED_MAX: usize = 10;
 const NODE_KEY: &str = "node-key";
 
 pub(super) async fn check(checks: &mut Checks, client: &Client) {
-    // Only administrators can list users. Without any, callers have no tokens, and can claim every name.
+    // Only those who may read the log can list users. Without any, callers have no tokens, and can claim every name.
     let users = client.list_users().await.unwrap_or_default().users;
     if users.iter().all(|user| !may_call(user)) {
         return;

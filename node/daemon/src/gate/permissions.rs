@@ -36,8 +36,8 @@ const METHODS: [(&str, Permission, &[&str]); 30] = [
     ("snakepit.cluster.v1.Cluster", Deploy, &[
         "CancelRollout", "CheckJobs", "PlanRelease", "PutPool", "PutReleasePart", "RemovePool", "StageRelease",
     ]),
-    ("snakepit.cluster.v1.Cluster", Audit, &["GetReleases"]),
-    ("snakepit.cluster.v1.Cluster", ManageUsers, &["ListUsers", "PutUser", "RemoveUser"]),
+    ("snakepit.cluster.v1.Cluster", Audit, &["GetReleases", "ListUsers"]),
+    ("snakepit.cluster.v1.Cluster", ManageUsers, &["PutUser", "RemoveUser"]),
     ("snakepit.peer.v1.Calls", PeerOnly, &["CallState", "Capacity", "Execute", "ExecuteStream", "ReadItems", "Turn"]),
     ("snakepit.peer.v1.Copies", PeerOnly, &["PullSegment", "PullSnapshot", "TreeHead"]),
     ("snakepit.peer.v1.Forward", PeerOnly, &["FindJobs", "KeepAlive", "Propose", "ReadIndex"]),

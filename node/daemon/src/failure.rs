@@ -7,10 +7,12 @@ use std::fmt::Display;
 use std::io;
 
 use snakepit_client::JobId;
+use snakepit_evidence::resume;
 use snakepit_machine::{Details, Limits, Reason, Rejection, RejectionKind, wording};
 use snakepit_pool::{CallError, CallErrorKind};
 use snakepit_proto::headers;
 use snakepit_raft::{ProposeError, ReadError};
+use snakepit_storage::StateStore;
 use snakepit_storage::state_store::{is_lost, is_unreachable};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -120,6 +122,16 @@ impl Failure {
         Rejection::invalid(message)
             .because(Reason::KeyReused)
             .into()
+    }
+
+    /// The log lacks the event that a reader has seen at `position`.
+    pub(crate) fn log_replaced(state: &StateStore, position: u64) -> Self {
+        let status = Self::Refused(resume::replaced_message(state, position)).into_status();
+        let mut status = with_reason(status, Reason::LogReplaced);
+        let after = resume::position_before_restore(state, position);
+        let metadata = status.metadata_mut();
+        metadata.insert(headers::AFTER_POSITION, after.into());
+        Self::Remote(status)
     }
 
     /// A response would exceed `message_bytes_max`.

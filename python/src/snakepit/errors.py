@@ -31,8 +31,8 @@ Every exception has these attributes:
 - `maybe_done`: True if the request may have taken effect, and False if nothing changed.
 - `hint`: a short suggestion for what to do next. Tracebacks show it below the message.
 - `job_id`: the job that the error concerns, or an empty string.
-- `reason`: `too_large`, `full`, `overloaded`, `disk_full`, `not_ready`, `key_reused` or `invalid_token`, if
-  the cluster has named one. Otherwise an empty string.
+- `reason`: `too_large`, `full`, `overloaded`, `disk_full`, `not_ready`, `key_reused`, `invalid_token` or
+  `log_replaced`, if the cluster has named one. Otherwise an empty string.
 - `limit`: the setting whose limit was reached, such as `value_bytes_max`, or an empty string.
 """
 
@@ -132,9 +132,13 @@ class Refused(SnakepitError):
 
     For example, a variable is locked or required by another one, the writer is fenced, or its target is
     draining.
+
+    If `reason` is `log_replaced`, `position` is the last position before the restore. Read the log again with
+    ``start=position + 1``.
     """
 
     default_hint = "wait or give up"
+    position: int = 0
 
 
 class Denied(Refused, PermissionError):

@@ -73,8 +73,10 @@ def test_readers_stop_at_a_restore(server: RealNode, tmp_path: Path) -> None:
                 tail.kill()
         assert json.loads(late.read_text()) == {"position": last.position, "hash": last.hash.hex()}
         for reader in (follower, client.log(start=last.position + 1, previous_hash=last.hash)):
-            with pytest.raises(errors.Refused, match=RESTORE):
+            with pytest.raises(errors.Refused, match=RESTORE) as caught:
                 next(reader)
+            assert (caught.value.reason, caught.value.position) == ("log_replaced", 5)
+            assert caught.value.hint.endswith("from position 6")
         assert next(client.log(start=last.position + 1, limit=1)).fields["name"].startswith("new")
 
     interrupted = export.read_bytes()[:-10]

@@ -32,7 +32,7 @@ class Postgres:
     def connections(self) -> int:
         """The number of other clients."""
         return int(
-            self._query("select count(*) - 1 from pg_stat_activity where backend_type = 'client backend'")
+            self.query("select count(*) - 1 from pg_stat_activity where backend_type = 'client backend'")
         )
 
     def restart(self) -> None:
@@ -43,14 +43,14 @@ class Postgres:
         self._stop()
         shutil.rmtree(self.folder)
 
-    def _query(self, sql: str) -> str:
+    def query(self, sql: str) -> str:
         command = [str(self._programs / "psql"), "-XAt", "-h", self.folder, "-Upostgres", "-c", sql]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
     def _start(self) -> None:
         command = [str(self._programs / "postgres"), "-Ddata", "-F", "-k", self.folder, "--listen_addresses="]
         self._server = subprocess.Popen(command, cwd=self.folder, user=self._user)
-        wait_until(lambda: self._query("select 1"))
+        wait_until(lambda: self.query("select 1"))
 
     def _stop(self) -> None:
         self._server.send_signal(signal.SIGINT)

@@ -31,6 +31,8 @@ crate::text_enum! {
         KeyReused = "key_reused",
         /// The token is malformed, unknown, expired or revoked.
         InvalidToken = "invalid_token",
+        /// The log lacks the event after which a reader wants to resume, usually because of a restore.
+        LogReplaced = "log_replaced",
     }
 }
 

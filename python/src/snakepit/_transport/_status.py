@@ -238,6 +238,8 @@ def from_status(
     if isinstance(failure, errors.FellBehind):
         position = trailers.get(AFTER_POSITION) or _wording.after_position(text)
         failure.position = int(position) if position.isdecimal() else 0
+    if isinstance(failure, errors.Refused) and trailers.get(AFTER_POSITION, "").isdecimal():
+        failure.position = int(trailers[AFTER_POSITION])
     return failure
 
 

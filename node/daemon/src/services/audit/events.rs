@@ -65,7 +65,7 @@ async fn check_previous(scope: &Scope, position: u64, hash: bytes::Bytes) -> Res
         replica.read_blocking(
             move |state| match resume::has_event(state, position, &hash)? {
                 true => Ok(()),
-                false => Err(Failure::Refused(resume::replaced_message(state, position))),
+                false => Err(Failure::log_replaced(state, position)),
             },
         );
     check.await

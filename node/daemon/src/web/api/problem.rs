@@ -29,7 +29,7 @@ pub(super) struct Fields {
     title: &'static str,
     /// Machine-readable error kind, such as `invalid`, `not_found`, `conflict` or `tool`.
     pub(super) kind: &'static str,
-    /// Narrows down the kind: `too_large`, `full`, `overloaded`, `disk_full`, `not_ready`, `key_reused` or `invalid_token`.
+    /// Narrows down the kind: `too_large`, `full`, `overloaded`, `disk_full`, `not_ready`, `key_reused`, `invalid_token` or `log_replaced`.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'static str>,
     /// Human-readable description of the error.
@@ -45,6 +45,9 @@ pub(super) struct Fields {
     /// Name of the setting whose limit was reached.
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<String>,
+    /// With the reason `log_replaced`: the position after which to read the log again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after: Option<u64>,
     /// The job id, if the call was submitted as a job.
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<String>,
@@ -172,6 +175,9 @@ impl From<Status> for Problem {
             hint: hint.map(str::to_owned),
             missing: text(headers::MISSING),
             limit: text(headers::LIMIT),
+            after: text(headers::AFTER_POSITION)
+                .filter(|_| reason == Some(Reason::LogReplaced))
+                .and_then(|position| position.parse().ok()),
             job: text(headers::JOB),
             retry_after_ms: text(headers::RETRY_AFTER_MS).and_then(|ms| ms.parse().ok()),
             ..Fields::default()

@@ -196,9 +196,9 @@ async fn find_start(
     let id = event_id(position, &hash);
     if after.is_some_and(|after| after != position) || last_id.is_some_and(|last| last != id) {
         let position = after.unwrap_or(position);
-        let message =
-            replica.read_blocking(move |state| Ok(resume::replaced_message(state, position)));
-        return Err(Failure::Refused(message.await?));
+        let failure =
+            replica.read_blocking(move |state| Ok(Failure::log_replaced(state, position)));
+        return Err(failure.await?);
     }
     Ok((position, id))
 }

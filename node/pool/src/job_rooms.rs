@@ -12,7 +12,6 @@ use crate::job::{Demand, JobAttempt, JobTerms};
 use crate::kind::PoolKind;
 use crate::pool::Pool;
 use crate::pools::Pools;
-use crate::settings::Affinity;
 use crate::state::{CallKey, JOB_WAIT_MAX, ResultSender, Ticket};
 
 /// Time between two requests to stop. An attempt may not have reached its worker yet, or the worker may reconnect.
@@ -105,7 +104,7 @@ impl Pools {
         let room = |pool: &Arc<Pool>| {
             let state = pool.state();
             let slots = state.offered_job_slots(now);
-            (slots > 0 && state.settings.affinity == Affinity::Hint).then(|| JobRoom {
+            (slots > 0 && !state.settings.affinity.is_strict()).then(|| JobRoom {
                 pool: pool.name.clone(),
                 slots,
                 kind: pool.kind,

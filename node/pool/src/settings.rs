@@ -98,6 +98,15 @@ snakepit_machine::text_enum! {
         StrictQueue = "strict_queue",
         /// Always the same worker; calls are rejected while it is busy.
         StrictFailFast = "strict_fail_fast",
+        /// Any worker, preferably on the node that receives the call.
+        None = "none",
+    }
+}
+
+impl Affinity {
+    /// Whether sessions are bound to their workers.
+    pub fn is_strict(self) -> bool {
+        matches!(self, Self::StrictQueue | Self::StrictFailFast)
     }
 }
 
@@ -389,7 +398,7 @@ impl PoolSettings {
         problems.extend(label_problems("labels", &self.labels));
         problems.extend(placement_problems(&self.placement));
         problems.extend(snakepit_schedule::problems(&self.schedules));
-        if !self.schedules.is_empty() && self.affinity != Affinity::Hint {
+        if !self.schedules.is_empty() && self.affinity.is_strict() {
             problems.push(
                 "schedules: a pool with strict affinity cannot run jobs; set affinity to hint"
                     .into(),

@@ -19,7 +19,7 @@
 //! | 13 | Workflows: journals, waits on sets, questions, and stops that wake; jobs can start in the entry of their submit |
 //! | 14 | A retry can cut a journal; a question can exclude its submitter |
 //! | 15 | The grace period after an outage can be capped, and no longer counts as a use |
-//! | 16 | No decision changes; all nodes know the pool settings `queue_bytes_max` and `served_by` |
+//! | 16 | No decision changes; all nodes know the pool settings `queue_bytes_max` and `served_by`, and the affinity `none` |
 
 use std::ops::RangeInclusive;
 
@@ -75,6 +75,9 @@ pub const QUEUE_BYTES_SINCE: u32 = 16;
 
 /// The same for `served_by`.
 pub const FLEETS_SINCE: u32 = 16;
+
+/// The same for `affinity = "none"`.
+pub const NO_AFFINITY_SINCE: u32 = 16;
 
 /// The first version with releases.
 pub const RELEASES_SINCE: u32 = 11;

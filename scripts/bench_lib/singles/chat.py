@@ -136,7 +136,10 @@ class Systems:
             nodes = snakepit.Project(*project, module="agent_tools", packages=[PYDANTIC_AI])
             system = SnakepitLoad(name, "chats", nodes)
         else:
-            system = SnakepitLoad(name, "chats", snakepit.Project(*project))
+            nodes = snakepit.Project(*project)
+            if self.flags.affinity:
+                nodes.settings["affinity"] = self.flags.affinity
+            system = SnakepitLoad(name, "chats", nodes)
         self.installed[name] = system
 
     @contextlib.contextmanager
@@ -270,6 +273,7 @@ def read_flags(parser: argparse.ArgumentParser, words: Sequence[str] | None = No
     add("--chats", type=chats, default=best, help="streamed chats at once: N, or by system (%(default)s)")
     add("--callers", type=numbers, default="1,64", help="concurrent callers of steps (1,64)")
     add("--dbos-tokens", type=int, default=25, help="tokens in each write of DBOS (25)")
+    add("--affinity", choices=("hint", "none"), help="the pool's affinity; try none with --rows tools (hint)")
     flags = parser.parse_args(words)
     for option, valid in (("rows", ROWS), ("against", RIVALS), ("chats", CHATS)):
         if unknown := set(getattr(flags, option)) - set(valid):

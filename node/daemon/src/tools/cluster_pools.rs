@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use snakepit_config::parse_pool;
 use snakepit_machine::{
-    Answer, Body, FLEETS_SINCE, JobRows as _, PoolRow, Principal, PutPool, QUEUE_BYTES_SINCE,
-    ReleasesRow, RowsExt as _, json,
+    Answer, Body, FLEETS_SINCE, JobRows as _, NO_AFFINITY_SINCE, PoolRow, Principal, PutPool,
+    QUEUE_BYTES_SINCE, ReleasesRow, RowsExt as _, json,
 };
-use snakepit_pool::{Control, PoolSettings, Pools, labels};
+use snakepit_pool::{Affinity, Control, PoolSettings, Pools, labels};
 use snakepit_proto::cluster;
 use snakepit_storage::StateStore;
 use tokio::sync::Mutex;
@@ -83,6 +83,11 @@ pub(crate) async fn prepare_settings(
             QUEUE_BYTES_SINCE,
         ),
         (pool.is_fleet(), "pools with served_by", FLEETS_SINCE),
+        (
+            pool.affinity == Affinity::None,
+            "pools without affinity",
+            NO_AFFINITY_SINCE,
+        ),
     ] {
         if is_used {
             let context = replica.internal_context(&Principal::default())?;

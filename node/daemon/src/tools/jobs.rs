@@ -14,7 +14,7 @@ use snakepit_machine::{
     JobRows as _, JobState, PACING_SINCE, PausesRow, Rate, Rejection, RejectionKind,
     WORKFLOWS_SINCE,
 };
-use snakepit_pool::{Affinity, CallError, Load, PoolKind, Provider};
+use snakepit_pool::{CallError, Load, PoolKind, Provider};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::capacity::SLOT_SHARES;
 use snakepit_proto::session::{Job, Submit};
@@ -214,7 +214,7 @@ impl Catalog {
 
     fn check_affinity(&self, tool: &str, pool: &str) -> Result<(), Failure> {
         let loads = candidates(self, tool, pool);
-        let is_strict = |load: &Load| self.affinity(&load.pool) != Affinity::Hint;
+        let is_strict = |load: &Load| self.affinity(&load.pool).is_strict();
         match loads.first() {
             Some(load) if loads.iter().all(is_strict) => Err(Failure::Refused(format!(
                 "pool {} has strict affinity, so it cannot run jobs of tool {tool}; hint: use a pool with affinity = \

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use snakepit_machine::CHAINS_SINCE;
-use snakepit_pool::{Affinity, CallError, ChainLink, Load, ToolCall};
+use snakepit_pool::{CallError, ChainLink, Load, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -108,7 +108,7 @@ impl Transactions {
             let has_workers = load.slots > 0 && !load.circuit_open && !load.kind.is_external();
             load.node == self.replica.id() && load.pool == *pool && has_workers
         };
-        let may_move = self.catalog.pools.affinity(pool) == Some(Affinity::Hint);
+        let may_move = !self.catalog.pools.affinity(pool)?.is_strict();
         (may_move && loads.iter().any(is_usable)).then(|| pool.clone())
     }
 

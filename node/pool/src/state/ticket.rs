@@ -175,7 +175,7 @@ impl Ticket {
     /// The only worker that may run the call. Empty: any worker.
     pub(super) fn bound_to(&self) -> &str {
         match self.affinity {
-            Affinity::Hint => "",
+            Affinity::Hint | Affinity::None => "",
             Affinity::StrictQueue | Affinity::StrictFailFast => &self.call.worker,
         }
     }

@@ -274,6 +274,25 @@ mod tests {
     }
 
     #[test]
+    fn without_affinity_a_session_call_stays_local_while_a_slot_is_free() {
+        let placed = |own_load, unready: &[u64]| {
+            let known = KnownWorkers {
+                loads: vec![own_load, load(2, 1, 0)],
+                workers: vec![(2, "w".into(), Busy::No)],
+                unready: unready.to_vec(),
+                affinity: Affinity::None,
+                ..KnownWorkers::default()
+            };
+            let target = target(&known, &call("s", ""), &History::default());
+            assert_eq!(target.worker, "");
+            target.node
+        };
+        assert_eq!(placed(load(1, 1, 0), &[]), None);
+        assert_eq!(placed(load(1, 0, 3), &[]), Some(2));
+        assert_eq!(placed(load(1, 1, 0), &[1]), Some(2));
+    }
+
+    #[test]
     fn the_nodes_of_a_starting_pool_answer_for_it() {
         let known = KnownWorkers {
             starting_elsewhere: Some(3),

@@ -98,6 +98,7 @@ pub(crate) fn place(
     let mut target = None;
     if let Some(load) = loads.first().filter(|_| !call.session_id().is_empty()) {
         match directory.affinity(&load.pool) {
+            Affinity::None => {}
             Affinity::Hint => {
                 let worker = preferred_worker(directory, call.session_id(), &load.pool);
                 target = worker.and_then(|worker| {

@@ -13,7 +13,7 @@ mod write;
 pub use json::{
     any_from_json, any_to_json, anys_from_json, bytes_to_json, parse_json, type_name_of,
 };
-pub use plain::{from_item_text, is_raw, to_item_text, without_raw};
+pub use plain::{from_item_text, is_raw, to_item_text, without_raw, without_raw_within};
 pub use read::{decode, decode_exported, is_packed};
 pub use write::{Arrays, encode, to_json_text};
 

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use prost_types::Any;
 use snakepit_machine::{Array, Dtype, Value};
 
+use super::write::{elements, tensor};
 use super::{Arrays, BadValue, TYPE_URL_PREFIX, decode, encode, to_json_text};
 
 /// Suffix of a raw array's `type_url`.
@@ -27,23 +28,43 @@ pub fn is_raw(any: &Any) -> bool {
 ///
 /// If the data does not match its description, or makes too many lists.
 pub fn without_raw(any: &Any, payload: &[u8]) -> Result<(Any, Vec<u8>), BadValue> {
+    without_raw_within(any, payload, usize::MAX)
+}
+
+/// Like [`without_raw`], but stops converting once the JSON is longer than `bytes_max`.
+///
+/// # Errors
+///
+/// Also if the JSON is too long.
+pub fn without_raw_within(
+    any: &Any,
+    payload: &[u8],
+    bytes_max: usize,
+) -> Result<(Any, Vec<u8>), BadValue> {
     let Some(url) = any.type_url.strip_suffix(RAW) else {
         return Ok((any.clone(), payload.to_vec()));
     };
     let name = url.rsplit(['/', '.']).next().unwrap_or(url);
-    match decode(any, payload)? {
-        Value::Array(array) if name == LIST => {
-            let any = Any {
-                type_url: format!("{TYPE_URL_PREFIX}{LIST}"),
-                value: nested(&array)?.into_bytes(),
-            };
-            Ok((any, Vec::new()))
-        }
-        value => Ok(encode(&value, name, Arrays::Json)),
+    let text = match decode(any, payload)? {
+        Value::Array(array) if name == LIST => nested(&array, bytes_max)?,
+        Value::Array(array) if name == "embedding" => elements(&array, bytes_max),
+        Value::Array(array) => tensor(&array, bytes_max),
+        value => return Ok(encode(&value, name, Arrays::Json)),
+    };
+    if text.len() > bytes_max {
+        return Err(BadValue(format!(
+            "the array has more than the limit of {bytes_max} bytes as JSON; hint: request raw arrays, or return less"
+        )));
     }
+    let any = Any {
+        type_url: format!("{TYPE_URL_PREFIX}{name}"),
+        value: text.into_bytes(),
+    };
+    Ok((any, Vec::new()))
 }
 
-fn nested(array: &Array) -> Result<String, BadValue> {
+/// The text is incomplete if it is longer than `bytes_max`.
+fn nested(array: &Array, bytes_max: usize) -> Result<String, BadValue> {
     let mut length_product = 1u64;
     let mut list_count = 0u64;
     for length in &array.shape {
@@ -57,7 +78,13 @@ fn nested(array: &Array) -> Result<String, BadValue> {
         )));
     }
     let mut text = String::with_capacity(2 + array.data.len());
-    write(&mut text, array.dtype, &array.shape, &mut array.elements());
+    write(
+        &mut text,
+        array.dtype,
+        &array.shape,
+        &mut array.elements(),
+        bytes_max,
+    );
     Ok(text)
 }
 
@@ -66,6 +93,7 @@ fn write(
     dtype: Dtype,
     shape: &[u64],
     elements: &mut impl Iterator<Item = String>,
+    bytes_max: usize,
 ) {
     let Some((length, inner)) = shape.split_first() else {
         number(text, dtype, &elements.next().unwrap_or_default());
@@ -76,7 +104,10 @@ fn write(
         if index > 0 {
             text.push(',');
         }
-        write(text, dtype, inner, elements);
+        write(text, dtype, inner, elements, bytes_max);
+        if text.len() > bytes_max {
+            return;
+        }
     }
     text.push(']');
 }
@@ -101,7 +132,7 @@ pub fn to_item_text(value: &Value) -> Result<String, BadValue> {
         Value::Float(number) if !number.is_finite() => {
             format!("{{\"__snakepit_float__\":{}}}", to_json_text(value))
         }
-        Value::Array(array) => nested(array)?,
+        Value::Array(array) => nested(array, usize::MAX)?,
         value => to_json_text(value),
     })
 }
@@ -120,5 +151,29 @@ pub fn from_item_text(text: String) -> Any {
     Any {
         type_url: format!("{TYPE_URL_PREFIX}{name}"),
         value: text.into_bytes(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conversion_stops_at_the_limit() {
+        let array = Array::new(Dtype::Float64, vec![1_000], vec![0; 8_000]).unwrap();
+        for text in [
+            nested(&array, 100).unwrap(),
+            elements(&array, 100),
+            tensor(&array, 100),
+        ] {
+            assert!((101..150).contains(&text.len()), "{text}");
+        }
+        for name in [LIST, "embedding", "tensor"] {
+            let (any, payload) = encode(&Value::Array(array.clone()), name, Arrays::Raw);
+            let whole = without_raw(&any, &payload).unwrap();
+            let bytes = whole.0.value.len();
+            assert_eq!(without_raw_within(&any, &payload, bytes), Ok(whole));
+            assert!(without_raw_within(&any, &payload, bytes - 1).is_err());
+        }
     }
 }

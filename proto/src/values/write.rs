@@ -32,9 +32,10 @@ pub fn encode(value: &Value, type_name: &str, arrays: Arrays) -> (Any, Vec<u8>) 
             };
             (any, array.data.clone())
         }
-        Value::Array(array) if type_name == "embedding" => {
-            (any(type_name, elements(array).into_bytes()), Vec::new())
-        }
+        Value::Array(array) if type_name == "embedding" => (
+            any(type_name, elements(array, usize::MAX).into_bytes()),
+            Vec::new(),
+        ),
         value => (any(type_name, to_json_text(value).into_bytes()), Vec::new()),
     }
 }
@@ -67,7 +68,7 @@ pub fn to_json_text(value: &Value) -> String {
         Value::Bytes(bytes) => {
             format!("{{\"__snakepit_bytes__\":\"{}\"}}", BASE64.encode(bytes))
         }
-        Value::Array(array) => tensor(array),
+        Value::Array(array) => tensor(array, usize::MAX),
         // The items have rows of their own.
         Value::Items(end) => format!("\"a list with {} items\"", end.length),
         Value::TrimmedItems(span) => format!("\"a list with {} items\"", span.length()),
@@ -79,7 +80,8 @@ pub fn to_json_text(value: &Value) -> String {
     }
 }
 
-fn tensor(array: &Array) -> String {
+/// The text is incomplete if it is longer than `bytes_max`.
+pub(super) fn tensor(array: &Array, bytes_max: usize) -> String {
     let dtype = match array.dtype {
         // The default types when JSON numbers are read.
         Dtype::Float64 | Dtype::Int64 => String::new(),
@@ -88,16 +90,20 @@ fn tensor(array: &Array) -> String {
     format!(
         "{{\"shape\":{:?},\"data\":{}{dtype}}}",
         array.shape,
-        elements(array)
+        elements(array, bytes_max)
     )
 }
 
-fn elements(array: &Array) -> String {
+/// The text is incomplete if it is longer than `bytes_max`.
+pub(super) fn elements(array: &Array, bytes_max: usize) -> String {
     let mut text = String::with_capacity(2 + array.data.len());
     text.push('[');
     for (index, element) in array.elements().enumerate() {
         let comma = if index == 0 { "" } else { "," };
         let _ = write!(text, "{comma}{element}");
+        if text.len() > bytes_max {
+            break;
+        }
     }
     text.push(']');
     text

@@ -34,19 +34,15 @@ impl Dispatcher {
         let raw = response.result.take().unwrap_or_default();
         let payload = std::mem::take(&mut response.binary_result);
         let is_large = payload.len() > BLOCKING_THRESHOLD_BYTES;
-        let to_json = move || values::without_raw(&raw, &payload);
+        let limit = self.replica.settings.limits.message_bytes_max - RESPONSE_OVERHEAD_BYTES;
+        let to_json = move || values::without_raw_within(&raw, &payload, limit);
         let json = if is_large {
             let json = tasks::spawn_blocking(to_json).await;
             json.unwrap_or_else(|error| Err(values::BadValue(error.to_string())))
         } else {
             to_json()
         };
-        let limit = self.replica.settings.limits.message_bytes_max - RESPONSE_OVERHEAD_BYTES;
         let problem = match json {
-            Ok((any, _)) if any.value.len() > limit => format!(
-                "the result has {} bytes as JSON, the limit is {limit}; hint: request raw arrays, or return less",
-                any.value.len()
-            ),
             Ok((any, _)) => {
                 response.result = Some(any);
                 return response;

@@ -1,17 +1,33 @@
 //! Lenient Base64 handling. Clients may use either alphabet, omit the padding, and include whitespace.
 
+const IGNORED: u8 = 64;
+const INVALID: u8 = 65;
+/// Each byte's value as a digit. A `match` would mispredict a branch for most digits.
+static VALUES: [u8; 256] = {
+    let (mut values, mut index) = ([INVALID; 256], 0);
+    while index < values.len() {
+        values[index] = match index as u8 {
+            byte @ b'A'..=b'Z' => byte - b'A',
+            byte @ b'a'..=b'z' => byte - b'a' + 26,
+            byte @ b'0'..=b'9' => byte - b'0' + 52,
+            b'+' | b'-' => 62,
+            b'/' | b'_' => 63,
+            b'=' | b' ' | b'\t' | b'\n' | b'\r' | b'\x0c' => IGNORED,
+            _ => INVALID,
+        };
+        index += 1;
+    }
+    values
+};
+
 /// Whether `text` is valid Base64 under these rules.
 pub fn is_base64(text: &str) -> bool {
     let (mut count, mut last) = (0_usize, 0_u8);
     for byte in text.as_bytes() {
-        last = match byte {
-            b'A'..=b'Z' => byte - b'A',
-            b'a'..=b'z' => byte - b'a' + 26,
-            b'0'..=b'9' => byte - b'0' + 52,
-            b'+' | b'-' => 62,
-            b'/' | b'_' => 63,
-            b'=' | b' ' | b'\t' | b'\n' | b'\r' | b'\x0c' => continue,
-            _ => return false,
+        last = match VALUES[usize::from(*byte)] {
+            IGNORED => continue,
+            INVALID => return false,
+            value => value,
         };
         count += 1;
     }

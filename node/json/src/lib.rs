@@ -9,6 +9,7 @@ pub mod blocks;
 pub mod canonical;
 pub mod checkers;
 mod digits;
+pub mod form;
 mod markers;
 #[cfg(test)]
 pub mod random_tests;

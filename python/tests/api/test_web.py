@@ -33,6 +33,21 @@ def test_only_pages_of_named_origins_get_in(browser, nodes, session, origin):  #
     assert Mcp(nodes.mcp_urls[0], headers={"Origin": origin}).call("echo").status == 403
 
 
+def test_only_pages_of_named_origins_submit_a_form(browser, session, origin):  # noqa: F811
+    url = f"{session.url}/v1/submit/scan?session={session.query['session']}"
+    html = (
+        f'<form action="{url}" method="post" enctype="multipart/form-data"><input type="file" name="image">'
+    )
+    with browser.new_page() as page:
+        for address, status, jobs in [(origin.replace("127.0.0.1", "localhost"), 403, 0), (origin, 202, 1)]:
+            page.goto(address)
+            page.set_content(f"{html}<button>Send</button></form>")
+            page.set_input_files("input", {"name": "a.jpg", "mimeType": "image/jpeg", "buffer": b"\xff\xd8"})
+            with page.expect_navigation() as navigation:
+                page.click("button")
+            assert (navigation.value.status, len(session.all("jobs"))) == (status, jobs)
+
+
 def test_all_names_and_streams_pass_nginx(nodes, proxy):  # noqa: F811
     api = Api(f"{proxy}/snakepit")
     with nodes.connect() as client:

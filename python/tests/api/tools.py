@@ -1,5 +1,6 @@
 """The tools for the tests of the HTTP API."""
 
+import hashlib
 import os
 import time
 from collections.abc import Iterator
@@ -29,6 +30,16 @@ def odd() -> str:
 @tool
 def reverse(data: bytes) -> bytes:
     return data[::-1]
+
+
+@tool
+def scan(image: bytes, label: str = "", dpi: int = 72, gray: bool = False) -> list[Any]:
+    return [hashlib.sha256(image).hexdigest(), label, dpi, gray]
+
+
+@tool
+def sizes(pages: list[bytes], cover: bytes | None = None) -> Iterator[int]:
+    yield from map(len, pages if cover is None else [cover, *pages])
 
 
 @tool

@@ -81,7 +81,8 @@ def main(parser: argparse.ArgumentParser) -> None:
             print(f"| {name} | {' | '.join(f'{rate:.1f}' for rate in rates)} |", flush=True)
 
 
-def _pins(lock: str) -> list[str]:
+def pins(lock: str) -> list[str]:
+    """Return the requirements in one of the lock files."""
     lines = (ROOT / "python/locks" / lock).read_text().splitlines()
     return [line for line in lines if not line.startswith("#")]
 
@@ -89,7 +90,7 @@ def _pins(lock: str) -> list[str]:
 @contextlib.contextmanager
 def _snakepit(folder: Path, binary: str, manifest: str, source: str) -> Iterator[list[int]]:
     folder.mkdir()
-    constraints = f"[tool.uv]\nconstraint-dependencies = {json.dumps(_pins('models.txt'))}\n"
+    constraints = f"[tool.uv]\nconstraint-dependencies = {json.dumps(pins('models.txt'))}\n"
     (folder / "pyproject.toml").write_text(f"{manifest}\n{constraints}")
     (folder / "embeddings.py").write_text(source)
     binary = str(Path(binary).resolve())
@@ -100,8 +101,8 @@ def _snakepit(folder: Path, binary: str, manifest: str, source: str) -> Iterator
 
 @contextlib.contextmanager
 def _fastapi(folder: Path, source: str, slots: int) -> Iterator[list[int]]:
-    pins = {pin.partition("==")[0]: pin for pin in _pins("dev.txt") + _pins("models.txt")}
-    python = python_with(*(pins[name] for name in PACKAGES), "uvloop", "httptools")
+    pinned = {pin.partition("==")[0]: pin for pin in pins("dev.txt") + pins("models.txt")}
+    python = python_with(*(pinned[name] for name in PACKAGES), "uvloop", "httptools")
     folder.mkdir()
     (folder / "embeddings.py").write_text(re.sub(r".*(import tool|@tool).*\n", "", source))
     (folder / "app.py").write_text(APP.replace("SLOTS", str(slots)))
@@ -113,11 +114,12 @@ def _fastapi(folder: Path, source: str, slots: int) -> Iterator[list[int]]:
             # Workers limit these libraries in the same way.
             server = Child(command, log, env={"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"})
             stack.callback(server.stop, 1)
-            ports.append(_wait_for_port(server))
+            ports.append(wait_for_port(server))
         yield ports
 
 
-def _wait_for_port(server: Child) -> int:
+def wait_for_port(server: Child) -> int:
+    """Wait until uvicorn listens, and return its port."""
     deadline = time.monotonic() + START_TIMEOUT_S
     while not (found := re.search(r"running on http://127.0.0.1:(\d+)", server.log.read_text())):
         if server.ended() or time.monotonic() > deadline:

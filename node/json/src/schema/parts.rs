@@ -59,6 +59,8 @@ pub(super) struct Part {
     pub(super) has_base64: bool,
     /// Whether the part has one of the [`INDIRECT`] keywords.
     pub(super) is_indirect: bool,
+    /// Whether the part checks nothing but its type, its Base64 and the branches of `anyOf`.
+    pub(super) is_simple: bool,
 }
 
 impl Part {
@@ -217,6 +219,7 @@ impl<'a> Reader<'a> {
                 copy.remove("additionalProperties");
             }
         }
+        part.is_simple = all.is_empty() && copy.keys().all(|key| key == "type" || key == "anyOf");
         if part.is_base64 {
             copy.insert(keywords::BASE64.into(), true.into());
         }

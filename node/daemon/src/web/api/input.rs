@@ -159,21 +159,34 @@ fn check_limits(text: Text<'_>) -> Result<()> {
     Err(Rejection::invalid(message).because(Reason::TooLarge).into())
 }
 
-/// The raw text of any JSON object, used for tool arguments.
-pub(super) struct Object(pub(super) Bytes);
+/// A tool's arguments.
+pub(super) enum Object {
+    /// The raw text of any JSON object.
+    Json(Bytes),
+    /// A multipart form that is yet to be parsed.
+    Form(Bytes),
+}
 
 impl Input for Object {
     fn read(body: Bytes) -> Result<Self> {
+        // JSON is accepted with any `Content-Type`, but it never starts like a form.
+        if body.trim_ascii_start().starts_with(b"--") {
+            return Ok(Self::Form(body));
+        }
         // Generated Java clients send `null` for an omitted body.
         let json_bytes = if *body == *b"null" { &[][..] } else { &body };
-        Ok(Self(match parse_object(json_bytes)?.as_str() {
+        Ok(Self::Json(match parse_object(json_bytes)?.as_str() {
             "{}" => Bytes::from_static(b"{}"),
             text => body.slice_ref(text.as_bytes()),
         }))
     }
 
     fn schema(_: &mut SchemaGenerator) -> Option<Schema> {
-        Some(json_schema!({"type": "object", "additionalProperties": true}))
+        Some(json_schema!({
+            "type": "object",
+            "additionalProperties": true,
+            "description": "The tool's arguments. To upload files, send them as multipart/form-data instead.",
+        }))
     }
 }
 
@@ -185,7 +198,8 @@ fn parse_object(body: &[u8]) -> Result<Text<'_>> {
         return Ok(Text::trusted("{}"));
     }
     let problem = if body.starts_with(b"--") {
-        "is a multipart form; hint: send JSON, with file contents as Base64 strings".to_owned()
+        "is a multipart form; hint: send JSON; only calls, streams and submits take forms"
+            .to_owned()
     } else if std::str::from_utf8(body).is_err() || body.iter().take(2).any(|byte| *byte == 0) {
         "is not UTF-8; hint: send JSON in UTF-8, without compression".to_owned()
     } else if max_depth(body) > DEPTH_MAX {

@@ -7,6 +7,7 @@ mod caller;
 mod condition;
 mod etag;
 mod input;
+mod multipart;
 mod openapi;
 mod output;
 mod problem;

@@ -6,8 +6,10 @@ use axum::Json;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use snakepit_json::arguments::Arguments;
+use snakepit_json::form::FormError;
 use snakepit_json::schema::Checker;
-use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse};
+use snakepit_machine::{Reason, Rejection};
+use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
 use snakepit_proto::cluster::{ListToolsRequest, ListToolsResponse};
 use tokio::task::JoinError;
 use tonic::Status;
@@ -16,7 +18,7 @@ use super::{Caller, Paged, Problem, ROUTES, Value, page};
 use crate::services::cluster::list_tools;
 use crate::tasks;
 use crate::web::api::input::{Nothing, Object};
-use crate::web::api::{Result, openapi};
+use crate::web::api::{Result, multipart, openapi};
 
 /// Where a call or job should run. The session and pool may be empty.
 pub(super) struct Target<'a> {
@@ -30,7 +32,7 @@ impl Target<'_> {
     pub(super) async fn request(
         &self,
         caller: &Caller,
-        Object(arguments): Object,
+        arguments: Object,
         deadline: Option<Instant>,
     ) -> Result<ExecuteToolRequest> {
         let (tool, catalog) = (self.tool, &caller.api.node.catalog);
@@ -45,17 +47,7 @@ impl Target<'_> {
                 "tool {tool} needs a session; hint: create one with PUT /v1/session?session=ID, and add session=ID to this query"
             )));
         }
-        let bytes = arguments.len();
-        let check = move |checker: &Checker| {
-            let mut arguments = Arguments(arguments);
-            // `tidy` normalizes the JSON, and reports whether it contains type markers.
-            let has_markers = arguments.tidy()?;
-            match checker.accepts(arguments.text()) {
-                true => arguments.into_request(checker, has_markers),
-                false => Err(checker.problems(arguments.text()).join("; ")),
-            }
-        };
-        let validation = caller.api.checkers.run(&spec, bytes, check).await?;
+        let validation = validate(caller, &spec, arguments).await?;
         let mut request = validation.map_err(|problems| {
             Problem::invalid(format!(
                 "the arguments do not match the schema of tool {tool}: {problems}; hint: GET \
@@ -67,6 +59,40 @@ impl Target<'_> {
             request.metadata.insert("pool".into(), self.pool.into());
         }
         Ok(request)
+    }
+}
+
+/// Builds a request that contains only the arguments. The inner error says why they don't match the tool's schema.
+async fn validate(
+    caller: &Caller,
+    spec: &ToolSpec,
+    arguments: Object,
+) -> Result<Result<ExecuteToolRequest, String>> {
+    let checkers = &caller.api.checkers;
+    match arguments {
+        Object::Json(text) => {
+            let bytes = text.len();
+            let check = move |checker: &Checker| Arguments(text).check(checker);
+            Ok(checkers.run(spec, bytes, check).await?)
+        }
+        Object::Form(body) => {
+            let bytes = body.len();
+            let bytes_max = caller.api.node.replica.settings.limits.message_bytes_max;
+            let content_type = caller.header("Content-Type")?.unwrap_or_default();
+            let form = multipart::parse(content_type, body).await?;
+            let check = move |checker: &Checker| form.check(checker, bytes_max);
+            match checkers.run(spec, bytes, check).await? {
+                Ok(request) => Ok(Ok(request)),
+                Err(FormError::Mismatch(problems)) => Ok(Err(problems)),
+                Err(FormError::TooLarge) => {
+                    let message = format!(
+                        "with its text and its lists of files as JSON, the form is larger than {bytes_max} bytes \
+                         (limits.message_bytes_max); hint: send less"
+                    );
+                    Err(Rejection::invalid(message).because(Reason::TooLarge).into())
+                }
+            }
+        }
     }
 }
 

@@ -1,0 +1,206 @@
+//! Builds a tool call request from the fields of a form. Fields have no types, so the tool's schema supplies them.
+//!
+//! The checker gets the form as JSON, with a short placeholder for each file. Afterwards, the files replace these.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use jsonschema::JsonType;
+use prost_types::Any;
+use serde_json::Value as Json;
+use snakepit_proto::bridge::ExecuteToolRequest;
+use snakepit_proto::values::TYPE_URL_PREFIX;
+
+use crate::arguments::Arguments;
+use crate::markers;
+use crate::schema::{Checker, Parameter};
+use crate::text::Text;
+
+/// What a field's headers say about its content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// It has a file name.
+    File,
+    /// It is declared as JSON.
+    Json,
+    /// Anything else.
+    Text,
+}
+
+/// One value in a form.
+#[derive(Clone, Debug)]
+pub struct Field {
+    /// See [`Kind`].
+    pub kind: Kind,
+    /// The bytes as they were sent.
+    pub content: Bytes,
+}
+
+/// A form's fields, by name.
+#[derive(Clone, Debug, Default)]
+pub struct Form(pub BTreeMap<String, Vec<Field>>);
+
+/// Why a form can't become a request.
+#[derive(Debug, PartialEq, Eq)]
+pub enum FormError {
+    /// The arguments don't match the schema, for these reasons.
+    Mismatch(String),
+    /// The converted arguments would exceed the size limit.
+    TooLarge,
+}
+
+impl Form {
+    /// Converts and validates the fields, and builds a request that contains only them.
+    pub fn check(
+        &self,
+        checker: &Checker,
+        bytes_max: usize,
+    ) -> Result<ExecuteToolRequest, FormError> {
+        let (mut members, mut bytes) = (Vec::new(), 0);
+        let (mut files, mut listed_files) =
+            (Vec::new(), BTreeMap::<&str, BTreeMap<usize, &Bytes>>::new());
+        for (name, fields) in &self.0 {
+            let whole = checker.parameter(name);
+            let is_list = match fields.as_slice() {
+                [field] if field.is_blank(whole) => continue,
+                [field] => field.is_item(whole),
+                _ => true,
+            };
+            let mut values = Vec::new();
+            for (index, field) in fields.iter().enumerate() {
+                let parameter = if is_list { whole.item(index) } else { whole };
+                let is_bytes = field.is_bytes(parameter);
+                bytes += match (is_bytes, is_list) {
+                    (true, false) => field.content.len(),
+                    (true, true) => field.content.len().div_ceil(3) * 4,
+                    (false, _) => escaped_length(&field.content),
+                };
+                if bytes > bytes_max {
+                    return Err(FormError::TooLarge);
+                }
+                if !is_bytes {
+                    let mismatch = |problem| FormError::Mismatch(format!("{name:.100} {problem}"));
+                    values.push(field.to_json(parameter).map_err(mismatch)?);
+                    continue;
+                }
+                // This is valid Base64, and unique in case the list is a set.
+                values.push(format!("\"{index:08}\""));
+                if is_list {
+                    listed_files
+                        .entry(name.as_str())
+                        .or_default()
+                        .insert(index, &field.content);
+                } else {
+                    files.push((name, &field.content));
+                }
+            }
+            let (key, values) = (Json::from(name.as_str()), values.join(","));
+            members.push(match is_list {
+                true => format!("{key}:[{values}]"),
+                false => format!("{key}:{values}"),
+            });
+        }
+        let arguments = Arguments(format!("{{{}}}", members.join(",")).into());
+        drop(members);
+        let mut request = arguments.check(checker).map_err(FormError::Mismatch)?;
+        for (name, content) in files {
+            let any = Any {
+                type_url: format!("{TYPE_URL_PREFIX}bytes"),
+                value: Vec::new(),
+            };
+            request.parameters.insert(name.clone(), any);
+            request.binary_parameters.remove(name);
+            if !content.is_empty() {
+                request
+                    .binary_parameters
+                    .insert(name.clone(), content.clone());
+            }
+        }
+        for (name, contents) in listed_files {
+            if let Some(list) = request.parameters.get_mut(name) {
+                list.value = with_files(&list.value, &contents).into_bytes();
+            }
+        }
+        Ok(request)
+    }
+}
+
+impl Field {
+    /// Whether this is an input that was left empty, and can't mean an empty string.
+    fn is_blank(&self, parameter: Parameter<'_>) -> bool {
+        self.kind == Kind::Text && self.content.is_empty() && !parameter.takes(JsonType::String)
+    }
+
+    fn is_bytes(&self, parameter: Parameter<'_>) -> bool {
+        parameter.takes_bytes() || (self.kind == Kind::File && parameter.is_untyped())
+    }
+
+    /// Whether the only field with its name is the item of a list, rather than the whole argument.
+    fn is_item(&self, parameter: Parameter<'_>) -> bool {
+        let is_whole = || Text::parse(&self.content).is_ok_and(|json| parameter.takes(json.kind()));
+        parameter.takes(JsonType::Array)
+            && !parameter.takes(JsonType::String)
+            && (self.is_bytes(parameter.item(0)) || !is_whole())
+    }
+
+    /// Text stays a string if the schema allows that, so that a postcode keeps its leading zeros.
+    fn to_json(&self, parameter: Parameter<'_>) -> Result<String, &'static str> {
+        let text = std::str::from_utf8(&self.content);
+        let text = text.map_err(|_| "is not UTF-8 text, and its parameter does not take bytes")?;
+        let parsed = Text::parse(text.as_bytes()).ok();
+        if self.kind == Kind::Json {
+            let json = parsed.ok_or("is declared as JSON, but is not valid")?;
+            return Ok(json.as_str().to_owned());
+        }
+        let string = Json::from(text).to_string();
+        if parameter.accepts(&string) {
+            return Ok(string);
+        }
+        // `requests` sends Python's spelling, and a checkbox sends `on`.
+        let boolean = match text {
+            "True" | "on" | "1" => Some("true"),
+            "False" | "off" | "0" => Some("false"),
+            _ => None,
+        };
+        let is_wanted =
+            |json: &Text<'_>| json.kind() != JsonType::String && parameter.takes(json.kind());
+        let json = parsed.filter(is_wanted);
+        let json = json.or(boolean.map(Text::trusted).filter(is_wanted));
+        Ok(json.map_or(string, |json| json.as_str().to_owned()))
+    }
+}
+
+/// An upper bound for the length of text inside a JSON string.
+fn escaped_length(text: &[u8]) -> usize {
+    let length = |byte: &u8| match *byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 2_usize,
+        0..=0x1f => 6,
+        _ => 1,
+    };
+    text.iter().map(length).sum()
+}
+
+/// Replaces the placeholders in a JSON list. Only whole arguments have a binary payload, so items need Base64.
+fn with_files(list: &[u8], contents: &BTreeMap<usize, &Bytes>) -> String {
+    let list = Text::trusted(std::str::from_utf8(list).unwrap_or("[]"));
+    let mut output = String::from("[");
+    for (index, item) in list.items().enumerate() {
+        if index > 0 {
+            output.push(',');
+        }
+        match contents.get(&index) {
+            Some(content) => {
+                output.extend(["{\"", markers::BYTES, "\":\""]);
+                BASE64.encode_string(content, &mut output);
+                output.push_str("\"}");
+            }
+            None => output.push_str(item.as_str()),
+        }
+    }
+    output + "]"
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,30 @@
+"""Pools with `affinity = "none"`."""
+
+import pytest
+
+from snakepit import errors
+from tests.api.client import Api
+from tests.support.real_nodes import local_cluster, needs_nodes
+from tests.support.waiting import wait_until
+
+pytestmark = needs_nodes
+POOL = {"adapter": "tests.api.tools", "size": 1, "slots": 4, "affinity": "none"}
+
+
+def test_calls_run_where_they_arrive_and_jobs_run_too():
+    with local_cluster(3) as cluster, cluster.connect() as client:
+        client.put_pool("local", POOL)
+        session = client.create_session("s")
+        for node in (1, 2, 3):
+            api = Api.of(cluster, node).at(session="s")
+            wait_until(lambda api=api: [1, 2, 3] in [tool["nodes"] for tool in Api(api.url).all("tools")])
+            assert [api("POST call/add")["node"] for _ in range(3)] == [node] * 3
+        assert session.submit("add").result() == 10
+
+
+def test_it_waits_for_the_end_of_an_upgrade():
+    environment = {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "15"}
+    with local_cluster(environment=environment) as cluster, cluster.connect() as client:
+        with pytest.raises(errors.Refused, match="without affinity need version 16"):
+            client.put_pool("local", POOL)
+        client.put_pool("local", POOL | {"size": 0, "affinity": "hint"})

@@ -15,7 +15,7 @@ from google.protobuf.any_pb2 import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from snakepit._values import _encoding
+from snakepit._values import _encoding, _tool_values
 from snakepit.errors import Invalid
 
 KEYS = st.text(st.characters(exclude_categories=["Cs"])) | st.sampled_from(
@@ -69,6 +69,12 @@ def test_chunks_round_trip(value: Value) -> None:
 def test_random_bytes_do_not_crash(data: bytes, kind: str, payload: bytes) -> None:
     with contextlib.suppress(Invalid):
         _encoding.decode(packed(f"snakepit.{kind}", data), payload)
+
+
+@given(st.text('"\\ nu0d8é\n').map(str.encode) | st.text().map(lambda text: json.dumps(text).encode()))
+def test_the_shortcut_for_strings_decodes_alike(data: bytes) -> None:
+    message = packed("snakepit.string", data)
+    assert _tool_values.decode(message) == _encoding.decode(message)
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"])))

@@ -41,6 +41,11 @@ class Connections(BaseEndpoints):
         self._channels: dict[tuple[str, bool], grpc.Channel] = {}
         self._callables: dict[tuple[str, str, bool], Callable[..., Any]] = {}
 
+    @property
+    def frames(self) -> FrameChannel | None:
+        """The channel for small calls, if they use one."""
+        return self._frames
+
     def stream(
         self,
         method: Method[Q, A],

@@ -10,12 +10,10 @@ from typing import Any, Final, Literal
 import grpc
 
 from snakepit._client._ops import jobs
-from snakepit._client._ops.tools import ToolChunk
 from snakepit._client._scope import Call, Scope
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._transport import _attempts, _methods, _status
 from snakepit._transport._methods import Metadata
-from snakepit._values import _tool_values
 from snakepit.errors import SnakepitError, StreamInterrupted
 
 _INTERRUPTIONS: Final = {
@@ -77,13 +75,11 @@ class JobReader:
             self._has_begun, self.job_id = True, update.job_id
             self.pending.append(StreamEvent("job", self.job_id, update.offset))
 
-    def take(self) -> ToolChunk | StreamEvent:
-        """The next pending event. Items are chunks."""
+    def take(self) -> pb.JobItem | StreamEvent:
+        """The next pending event."""
         event = self.pending.popleft()
         self.offset = event.offset
-        if isinstance(event, StreamEvent):
-            return event
-        return ToolChunk(_tool_values.decode(event.value, event.binary_value or None), event.number, "", {})
+        return event
 
     def raise_outcome(self) -> None:
         """Raise the error of a job that has ended without a result."""

@@ -16,7 +16,9 @@ from snakepit import (
 )
 
 from bench_lib.programs import step_tools
-from bench_lib.programs.chats import STEPS, chain, digest, message, model
+from bench_lib.programs.chats import STEPS, chain, choose_event_loop, digest, message, model
+
+choose_event_loop()
 
 
 @durable(serial=True, retries=3, timeout_s=120, rate="100000/s")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import hashlib
+import os
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -26,6 +27,14 @@ STEPS = 10
 STEP_BYTES = 256
 # Sessions that are filled at the same time.
 BATCH = 100
+
+
+def choose_event_loop() -> None:
+    """In an adapter, run the tools on uvloop if the pool asks for it."""
+    if os.environ.get("BENCH_UVLOOP"):
+        import uvloop
+
+        asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
 
 
 def message(role: str, content: str = "") -> dict[str, str]:

@@ -1,8 +1,9 @@
 """Compare a streamed LLM chat, durable steps and failover with other systems, all with three copies.
 
-The default rows are the README's table, and take about 15 minutes. Snakepit has the defaults of a project.
-Each round measures every system once, while the others are stopped or suspended. The first run installs the
-other systems outside the clone. docs/reference/benchmarks.md describes the workloads.
+The default rows are the README's table, and take about 15 minutes. Snakepit has the defaults of a project,
+except that its tools run on uvloop, as the other systems' code does. Each round measures every system once,
+while the others are stopped or suspended. The first run installs the other systems outside the clone.
+docs/reference/benchmarks.md describes the workloads.
 """
 
 from __future__ import annotations
@@ -122,6 +123,7 @@ class Systems:
         """Install a system's packages, without starting it."""
         port = _ports.reserve_base(3, self.stack)
         project = (self.flags.binary, port, self.flags.workers, dict(self.flags.env))
+        uvloop = self.flags.loop == "uvloop"
         system: Stepper
         if name in PACKAGES:
             system = postgres.Postgres(port, "chats", PACKAGES[name])
@@ -131,12 +133,12 @@ class Systems:
         elif name == "restate":
             system = Restate(port, "restate-chats")
         elif name == "web":
-            system = WebLoad(name, "web", snakepit.Project(*project))
+            system = WebLoad(name, "web", snakepit.Project(*project, uvloop=uvloop))
         elif name == "agent":
-            nodes = snakepit.Project(*project, module="agent_tools", packages=[PYDANTIC_AI])
+            nodes = snakepit.Project(*project, module="agent_tools", packages=[PYDANTIC_AI], uvloop=uvloop)
             system = SnakepitLoad(name, "chats", nodes)
         else:
-            nodes = snakepit.Project(*project)
+            nodes = snakepit.Project(*project, uvloop=uvloop)
             if self.flags.affinity:
                 nodes.settings["affinity"] = self.flags.affinity
             system = SnakepitLoad(name, "chats", nodes)
@@ -273,6 +275,7 @@ def read_flags(parser: argparse.ArgumentParser, words: Sequence[str] | None = No
     add("--chats", type=chats, default=best, help="streamed chats at once: N, or by system (%(default)s)")
     add("--callers", type=numbers, default="1,64", help="concurrent callers of steps (1,64)")
     add("--dbos-tokens", type=int, default=25, help="tokens in each write of DBOS (25)")
+    add("--loop", choices=("uvloop", "asyncio"), default="uvloop", help="our tools' event loop (uvloop)")
     add("--affinity", choices=("hint", "none"), help="the pool's affinity; try none with --rows tools (hint)")
     flags = parser.parse_args(words)
     for option, valid in (("rows", ROWS), ("against", RIVALS), ("chats", CHATS)):

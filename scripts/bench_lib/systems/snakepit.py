@@ -24,6 +24,7 @@ from bench_lib.systems.system import first_row
 from bench_lib.systems.talk import SCRIPTS
 
 ADAPTER = "bench_lib.programs.tools"
+UVLOOP = "uvloop==0.24.0"
 READY_S = 90.0
 POLL_INTERVAL_S = 0.05
 # Offsets from a node's client port: metrics, and the HTTP API.
@@ -140,18 +141,22 @@ class Project(Cluster):
         *,
         module: str = "chat_tools",
         packages: Sequence[str] = (),
+        uvloop: bool = False,
     ) -> None:
-        """`module` is in `bench_lib.programs`. With `packages`, the workers get their own environment."""
+        """`module` is in `bench_lib.programs`. `packages` and `uvloop` need a separate environment."""
         super().__init__(binary, base_port, env=env)
         self.module = f"bench_lib.programs.{module}"
         self.size = workers
         self.settings: dict[str, object] = dict(PROJECT)
         self.runtime: dict[str, object] = {"python": sys.executable}
+        if uvloop:
+            packages = [*packages, UVLOOP]
         if packages:
             ours = (f"{name}=={metadata.version(name)}" for name in ("grpcio", "hpack", "protobuf"))
             python = python_with(*ours, *packages)
             path = f"{SCRIPTS.parent / 'python/src'}{os.pathsep}{SCRIPTS}"
-            self.runtime = {"python": str(python), "env": {"PYTHONPATH": path}}
+            variables = {"PYTHONPATH": path} | ({"BENCH_UVLOOP": "1"} if uvloop else {})
+            self.runtime = {"python": str(python), "env": variables}
 
     def start(self, folder: Path) -> None:
         """Start the nodes, add the pool, and wait for its workers."""

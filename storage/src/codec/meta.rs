@@ -20,6 +20,8 @@ pub(crate) const CHAIN_KEY: &[u8] = b"chain";
 pub(crate) const HISTORY_KEY: &[u8] = b"history";
 /// Key of the [`ChainMeta`] at the last event that has left the state.
 pub(crate) const CUT_KEY: &[u8] = b"cut";
+/// With a session's id, the key of the list of its writes that have left the state.
+pub(crate) const WRITES_PREFIX: &[u8] = b"writes/";
 /// Key of the cluster's row.
 pub(crate) const HEAD_KEY: &[u8] = b"head";
 

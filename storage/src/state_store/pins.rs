@@ -4,6 +4,7 @@
 //! Pins are no rows, and can differ between nodes.
 
 mod live;
+mod writes;
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -11,6 +12,7 @@ use std::io::{self, ErrorKind};
 use rocksdb::{IteratorMode, WriteBatch};
 use snakepit_machine::Event;
 
+use self::live::Live;
 use super::db::StateDb;
 use super::past::{decode, narrow_by_pins};
 use super::{StateStore, StateView, columns, events};
@@ -19,6 +21,10 @@ use crate::codec::{self, StoredEvent, keys, stored_event};
 use crate::error::rocksdb_error;
 use crate::file_store::is_outage;
 use crate::tree::{self, Frontier};
+
+/// Limits on the pinned versions of a variable. The newest one may be larger.
+const VERSIONS_MAX: usize = 64;
+const VERSION_BYTES_MAX: usize = 1 << 20;
 
 /// Whether a read has failed because its events are elsewhere, and cannot be reached now.
 pub fn is_unavailable(error: &io::Error) -> bool {
@@ -52,12 +58,13 @@ impl StateStore {
     /// `StorageFull` if the pins do not fit.
     pub(super) fn pin_events(&self, db: &StateDb, first: u64, last: u64) -> io::Result<()> {
         let view = StateView::new(db);
-        let live = view.live_positions_before_moving(first)?;
+        let live = view.live_before_moving(first, last)?;
         let pinned = view.pinned_positions()?;
         drop(view);
         release(db, &pinned, &live)?;
         let mut room = self.room();
-        for position in live.range(first..=last).filter(|it| !pinned.contains(it)) {
+        let needed = live.positions.range(first..=last);
+        for position in needed.filter(|it| !pinned.contains(it)) {
             let event = match events::read_one(db, *position) {
                 // Its segment went missing before anything needed it.
                 Err(error) if is_unavailable(&error) => continue,
@@ -68,6 +75,13 @@ impl StateStore {
                 io::Error::new(ErrorKind::StorageFull, message)
             })?;
             pin(db, &event)?;
+        }
+        let family = db.column(columns::META)?;
+        for (id, list) in &live.changed_writes {
+            let written = db
+                .raw()
+                .put_cf(family, writes::key(id), serde_json::to_vec(list)?);
+            written.map_err(rocksdb_error("write the state"))?;
         }
         if events::cut(db)?.is_none_or(|cut| cut.position < last) {
             match chain_at(db, last) {
@@ -95,12 +109,12 @@ impl StateStore {
             return Ok(());
         }
         let view = StateView::new(&db);
-        let live = view.live_positions_before_moving(u64::MAX)?;
+        let live = view.live_before_moving(u64::MAX, 0)?;
         let pinned = view.pinned_positions()?;
         drop(view);
         release(&db, &pinned, &live)?;
         // Compacting writes the remaining pins again, which a full disk may not allow.
-        if pinned.is_disjoint(&live) {
+        if pinned.is_disjoint(&live.positions) {
             db.raw()
                 .compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
         }
@@ -162,11 +176,14 @@ fn pin(db: &StateDb, event: &StoredEvent) -> io::Result<()> {
     written.map_err(rocksdb_error("pin an event"))
 }
 
-/// Both sets must be from one view, or a later pin would look unneeded.
-fn release(db: &StateDb, pinned: &BTreeSet<u64>, live: &BTreeSet<u64>) -> io::Result<()> {
+/// Both arguments must be from one view, or a later pin would look unneeded.
+fn release(db: &StateDb, pinned: &BTreeSet<u64>, live: &Live) -> io::Result<()> {
     let (family, mut batch) = (db.column(columns::PINNED)?, WriteBatch::default());
-    for position in pinned.difference(live) {
+    for position in pinned.difference(&live.positions) {
         batch.delete_cf(family, keys::number(*position));
+    }
+    for id in &live.unneeded_writes {
+        batch.delete_cf(db.column(columns::META)?, writes::key(id));
     }
     db.write(batch, true).map(drop)
 }

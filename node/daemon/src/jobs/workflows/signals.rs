@@ -7,7 +7,7 @@ use snakepit_storage::{StateStore, StateView};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
 use crate::messages::readable::Readable;
-use crate::replica::events::decode_event;
+use crate::replica::events::{decode_event, event_at};
 use crate::replica::last_rules::LatestAccessRules;
 use crate::replica::versions::{self, Version};
 
@@ -73,17 +73,28 @@ impl SignalSearch<'_> {
         if after >= last || (after < self.state.last_moved()? && !self.has_deleted_versions()?) {
             return Ok(found);
         }
-        let deleted = find_first(
-            self.state,
-            id,
-            after,
-            last,
-            |event| match Version::from_event(event) {
-                Some(version) if self.is_signal(&version)? => Ok(Some(version)),
-                _ => Ok(None),
-            },
-        )?;
+        let deleted = self.find_write(after, last, |event| match Version::from_event(event) {
+            Some(version) if self.is_signal(&version)? => Ok(Some(version)),
+            _ => Ok(None),
+        })?;
         Ok(deleted.or(found))
+    }
+
+    /// Like [`find_first`], but may skip events that neither write nor delete the variable, so that it needs only pins.
+    fn find_write<T>(
+        &self,
+        after: u64,
+        last: u64,
+        mut select: impl FnMut(Event) -> Result<Option<T>, Failure>,
+    ) -> Result<Option<T>, Failure> {
+        let id = &self.job.session_id;
+        let (positions, known) = self.state.known_writes(id, &self.wait.variable, after)?;
+        for position in positions.into_iter().take_while(|it| *it <= last) {
+            if let Some(found) = select(event_at(self.state, position)?)? {
+                return Ok(Some(found));
+            }
+        }
+        find_first(self.state, id, known, last, select)
     }
 
     /// Whether the session has ever deleted a variable. Each of its updates has created one version.
@@ -122,10 +133,29 @@ impl SignalSearch<'_> {
 
     fn readable(&self, version: &Version) -> Result<Readable<'_>, Failure> {
         let id = &self.job.session_id;
-        let rules = LatestAccessRules::new(id).lookup(self.state, version.variable())?;
+        let rules = match self.rules_at_deletion(version)? {
+            Some(rules) => rules,
+            None => LatestAccessRules::new(id).lookup(self.state, version.variable())?,
+        };
         Ok(self
             .view
             .readable_under(id, &self.wait.variable, &[&rules])?)
+    }
+
+    /// The last access rules of a version's variable, if it was deleted.
+    fn rules_at_deletion(&self, version: &Version) -> Result<Option<String>, Failure> {
+        let id = &self.job.session_id;
+        let row = self.rows.variable_named(id, &version.name)?;
+        if row.is_some_and(|row| row.id == version.id) {
+            return Ok(None);
+        }
+        let last = self.rows.last_deletion(id)?.unwrap_or(0);
+        self.find_write(version.event.position, last, |event| {
+            Ok(match event.payload {
+                Payload::VariableDeleted(body) if body.id == version.id => Some(body.access_json),
+                _ => None,
+            })
+        })
     }
 }
 

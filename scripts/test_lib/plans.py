@@ -54,6 +54,7 @@ _LONGER = {
     "test_beside.py": ("SNAKEPIT_ROUNDS", 600),
     "test_complaints.py": ("SNAKEPIT_ROUNDS", 500),
     "test_lost_nodes.py": ("SNAKEPIT_ROUNDS", 10),
+    "test_without_archive.py": ("SNAKEPIT_ROUNDS", 1),
 }
 # The same as in the profile `long` of .config/nextest.toml.
 _LONG_TIMEOUT_S = 3600

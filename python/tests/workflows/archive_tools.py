@@ -15,6 +15,16 @@ def child(number: int) -> int:
     return number
 
 
+@workflow
+def needs_a_file(file: str) -> str:
+    return read(file)
+
+
+@step(retries=0)
+def read(file: str) -> str:
+    return Path(file).read_text()
+
+
 @step
 def effect(file: str, number: int) -> int:
     with open(file, "a") as notes:

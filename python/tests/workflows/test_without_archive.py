@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from snakepit import Client, Job, connect
+from snakepit import Client, Job, Session, connect
 from snakepit._local import _ports
 from snakepit.errors import Denied
 from tests.deploy.test_without_old_events import LOCAL_BYTES, lose_old_events
@@ -27,18 +27,25 @@ pytestmark = needs_nodes
 
 SEED = int(os.environ.get("SNAKEPIT_SEED", "0"))
 PROGRAMS = int(os.environ.get("SNAKEPIT_PROGRAMS", "12"))
-# Only longer runs wait up to a minute for a cron job to start.
+# Only longer runs wait up to a minute for a cron job and a declared schedule to start.
 WITH_CRON = "SNAKEPIT_ROUNDS" in os.environ
 
 # The operations that wait for the test. Before its signal, "noisy" gets a null and somebody else's value.
 WAITS = ["signal", "noisy", "inbox", "ask"]
-# The operations that read a value from the job's beginning, which no node could know to keep.
-ARCHIVED = ["early", "deleted", "history", "stranger", "remote"]
+# The operations that read a value from the job's beginning, which no node keeps. "buried" is the first of too
+# many versions. Only for a workflow, nodes keep an "early" signal.
+ARCHIVED = ["buried", "history", "stranger", "remote"]
+VERSIONS_KEPT = 64
 KINDS = {
-    "as_workflow": [*WAITS, "step", "child", "dependency", *ARCHIVED],
+    "as_workflow": [*WAITS, "step", "child", "dependency", "early", "deleted", *ARCHIVED],
     "as_job": ["signal", "noisy", "step", "child", "dependency", "early", "history", "stranger"],
     "as_unrepeatable_job": ["signal", "noisy", "step", "early"],
 }
+
+
+def bury(session: Session, name: str, value: object) -> None:
+    for version in [value, *[None] * (VERSIONS_KEPT + 1)]:
+        session.put(name, version)
 
 
 def is_postponed(job: Job) -> bool:
@@ -58,19 +65,30 @@ class Trial:
         self.waits = [number for number, kind in enumerate(program) if kind in WAITS]
         # Without a journal, every attempt repeats the earlier reads.
         remaining = program[cut:] if tool == "as_workflow" else program
-        self.may_wait = "deleted" in program or any(kind in ARCHIVED for kind in remaining)
+        lost = "buried" if tool == "as_workflow" else "early"
+        self.may_wait = any(kind in [*ARCHIVED, lost] for kind in remaining)
+        self.must_wait = lost in program[cut:]
         file.touch()
-        for number in self.numbers("early", "history"):
+        # Another variable is deleted before the submit, after it, or never.
+        self.session["cart"] = "book"
+        if int(file.name) % 3 == 0:
+            del self.session["cart"]
+        for number in self.numbers("history"):
             self.staff.put(f"v{number}", number)
+        for number in self.numbers("buried"):
+            bury(self.staff, f"v{number}", number)
         for number in self.numbers("dependency", "stranger"):
             self.session.submit("child", number=number, job_name=f"{program[number]}-{number}")
         for number in self.numbers("remote"):
             client.session("other").submit("child", number=number, job_name=f"{file.name}-{number}")
         dependencies = [f"dependency-{number}" for number in self.numbers("dependency")]
         self.job = self.session.submit(tool, program=program, file=str(file), when_ended=dependencies)
-        for number in self.numbers("deleted"):
+        for number in self.numbers("early", "deleted"):
             self.staff.put(f"v{number}", number)
+        for number in self.numbers("deleted"):
             del self.staff[f"v{number}"]
+        if int(file.name) % 3 == 1:
+            del self.session["cart"]
 
     def numbers(self, *kinds: str) -> list[int]:
         return [number for number, kind in enumerate(self.program) if kind in kinds]
@@ -146,7 +164,10 @@ def test_losing_the_archive_at_any_wait_changes_no_result(tmp_path: Path) -> Non
         cluster = local_cluster(dir=tmp_path / "cluster", base_port=port, environment=environment)
         client = stack.enter_context(stack.enter_context(cluster).connect(timeout_s=WAIT_S))
         # There are fewer slots than jobs that wait for the archive.
-        client.put_pool("jobs", pool_of(archive_tools, 1) | {"slots": 6, "concurrency": "thread"})
+        pool = pool_of(archive_tools, 1) | {"slots": 6, "concurrency": "thread"}
+        if WITH_CRON:
+            pool["schedules"] = {"often": {"tool": "scheduled", "cron": "* * * * *"}}
+        client.put_pool("jobs", pool)
         wait_until(lambda: any(worker.state == "ready" for worker in client.workers()))
         roles = ["--role", "client", "--role", "eraser"]
         token = snakepit("user", "add", "web", *roles, "--endpoints", cluster.endpoints[0]).strip()
@@ -154,7 +175,9 @@ def test_losing_the_archive_at_any_wait_changes_no_result(tmp_path: Path) -> Non
         web.create_session("sealed:account", subject="customer")
 
         other, cron = client.create_session("other"), client.create_session("cron")
-        other["early"] = "old"
+        scheduled = [cron, client.session("schedules:jobs")] if WITH_CRON else []
+        bury(other, "early", "old")
+        failed = other.submit("needs_a_file", file=str(tmp_path / "input"))
         beside = other.submit("beside_a_step", file=str(tmp_path / "effect"))
         cron["paid"] = "before the run"
         if WITH_CRON:
@@ -166,19 +189,23 @@ def test_losing_the_archive_at_any_wait_changes_no_result(tmp_path: Path) -> Non
             return trial
 
         trials = list(threads.map(begin, itertools.count(), programs()))
+        wait_until(lambda: failed.status().state == "failed")
         if WITH_CRON:
-            wait_until(lambda: "started" in cron, 60 + WAIT_S)
+            wait_until(lambda: any(scheduled[1].id == it.id for it in client.sessions()), 60 + WAIT_S)
+            wait_until(lambda: all("started" in session for session in scheduled), 60 + WAIT_S)
         lose_old_events(cluster, client, archive)
 
         other["go"] = True
-        cron["paid"] = "new"
+        for session in scheduled:
+            session["paid"] = "new"
         ended = threads.map(lambda trial: trial.advance(may_wait=trial.may_wait), trials)
         for trial, has_ended in zip(trials, ended, strict=True):
             # Otherwise the events would not really be gone.
-            assert not (has_ended and "early" in trial.program[trial.cut :]), trial.name
+            assert not (has_ended and trial.must_wait), trial.name
         wait_until(lambda: is_postponed(beside))
-        if WITH_CRON:
-            wait_until(lambda: cron.get("received", []) == ["new"])
+        wait_until(lambda: all(session.get("received", []) == ["new"] for session in scheduled))
+        (tmp_path / "input").write_text("found")
+        assert failed.retry(skip_risky=True).result(WAIT_S) == "found"
         assert web.erase_subject("customer").erased
         with pytest.raises(Denied, match="somebody else created it"):
             web.erase_subject("someone")

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use snakepit_machine::{
     ArchiveEvents, Body, ChangeAction, Commit, JobRows as _, ListChange, ListItems, ListKey,
-    PutStep, PutSubject, RowsExt as _, SubmitJob, VariableChange,
+    PutStep, PutSubject, RowsExt as _, SubmitJob, Value, VariableChange,
 };
 use snakepit_storage::state_store::{ListCursor, is_unavailable};
 use snakepit_storage::{EntryPayload, StateStorage as _, StateStore};
 
 use crate::suite::jobs::{NOW_MS, accept, at_latest_version, cancel, end, job, start, submit};
-use crate::suite::{create, delete};
+use crate::suite::{create, delete, delete_variable, register, set};
 
 fn archive_all(state: &StateStore) {
     let head = state.head();
@@ -94,15 +94,113 @@ fn the_events_of_jobs_are_pinned_while_they_are_needed() {
     };
     let row = |name| state.rows().job("s", name).unwrap().unwrap();
     let (cron, waits) = (row("cron"), row("waits"));
-    let expected = [cron.submitted, waits.submitted, cron.last_event];
-    assert_eq!(pinned(), [&expected[..], &[failed_step]].concat());
+    // A retry reads the submit, the last start and the end.
+    let failed = row("failed");
+    let of_failed = [failed_step - 1, failed_step, failed.last_event];
+    let submits = [cron.submitted, waits.submitted, failed.submitted];
+    assert_eq!(
+        pinned(),
+        [&submits[..], &[cron.last_event], &of_failed].concat()
+    );
 
-    accept(&state, vec![cancel("s", &["cron"])]);
+    let call_id = start(&state, "s", "waits", 0);
+    accept(&state, vec![end("s", &call_id, "ok")]);
     state.free_space().unwrap();
-    assert_eq!(pinned(), [waits.submitted, failed_step]);
-    accept(&state, vec![cancel("s", &["waits"]), delete("s")]);
+    let kept = [cron.submitted, failed.submitted, cron.last_event];
+    assert_eq!(pinned(), [&kept[..], &of_failed].concat());
+    accept(&state, vec![cancel("s", &["cron"]), delete("s")]);
     archive_all(&state);
     assert_eq!(pinned(), [0; 0]);
+}
+
+/// Returns the position of the command's last event.
+fn position_of(state: &StateStore, body: Body) -> u64 {
+    accept(state, vec![body]);
+    state.head().position
+}
+
+#[test]
+fn early_and_deleted_signals_are_kept_for_a_job_that_may_wait() {
+    let dir = tempfile::tempdir().unwrap();
+    let source = StateStore::open(&dir.path().join("source")).unwrap();
+    let put = |id, name| position_of(&source, register(id, name, Value::Float(1.0)));
+    accept(&source, vec![create("s", 60_000), create("idle", 60_000)]);
+    let (early, unrelated, cart) = (put("s", "early"), put("idle", "early"), put("s", "cart"));
+    accept(&source, vec![delete_variable("s", "cart")]);
+    let submitted = position_of(&source, submit("s", vec![job("order")]));
+    let paid = put("s", "paid");
+    // The variable is deleted only after its write has left the state.
+    archive_all(&source);
+    let deleted = position_of(&source, delete_variable("s", "paid"));
+    let last = source.head().position;
+    archive_all(&source);
+
+    let state = without_segments(&source, &dir.path().join("target"));
+    state.free_space().unwrap();
+    let is_pinned = |position| state.event(position).is_ok();
+    assert_eq!([early, paid, deleted].map(is_pinned), [true; 3]);
+    assert_eq!([unrelated, cart].map(is_pinned), [false; 2]);
+    let known = |name, after| state.known_writes("s", name, after).unwrap();
+    assert_eq!(known("paid", submitted), (vec![paid, deleted], last));
+    assert_eq!(known("paid", paid), (vec![deleted], last));
+    assert_eq!(known("cart", submitted), (vec![], last));
+    // Nothing is claimed about the time before the submit.
+    assert_eq!(known("paid", cart), (vec![], cart));
+
+    accept(&state, vec![cancel("s", &["order"])]);
+    state.free_space().unwrap();
+    assert_eq!([early, paid, deleted].map(is_pinned), [false; 3]);
+    assert_eq!(known("paid", submitted), (vec![], submitted));
+}
+
+#[test]
+fn writes_beyond_the_limits_are_unknown_instead_of_absent() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = StateStore::open(dir.path()).unwrap();
+    let value = || Value::Float(1.0);
+    accept(&state, vec![create("s", 60_000)]);
+    let submitted = position_of(&state, submit("s", vec![job("order")]));
+    let first = position_of(&state, register("s", "busy", value()));
+    let writes = (0..65).map(|_| position_of(&state, set("s", "busy", value(), 0, first)));
+    let writes = Vec::from_iter(writes);
+    let last = state.head().position;
+    archive_all(&state);
+    let known = |name, after| state.known_writes("s", name, after).unwrap();
+    assert_eq!(known("busy", submitted), (vec![], submitted));
+    assert_eq!(known("busy", first), (writes, last));
+    assert_eq!(known("other", submitted), (vec![], last));
+
+    for number in 0..1_024 {
+        accept(&state, vec![register("s", &format!("v{number}"), value())]);
+    }
+    let end = state.head().position;
+    archive_all(&state);
+    assert_eq!(known("busy", first), (vec![], first));
+    assert_eq!(known("v1023", last), (vec![end], end));
+}
+
+#[test]
+fn the_due_time_of_a_declared_run_keeps_its_position() {
+    let dir = tempfile::tempdir().unwrap();
+    let source = StateStore::open(&dir.path().join("source")).unwrap();
+    let (id, due_ms) = ("schedules:app", NOW_MS + 2);
+    let run = SubmitJob {
+        start_ms: due_ms,
+        ..job("run")
+    };
+    let others = ["a", "b", "c"].map(|id| create(id, 60_000));
+    let bodies = [create(id, 60_000)].into_iter().chain(others);
+    for (index, body) in (1..).zip(bodies.chain([submit(id, vec![run])])) {
+        let entry = at_latest_version(index, NOW_MS + index - 1, vec![body]);
+        source.apply(vec![entry]).unwrap();
+    }
+    assert_eq!(
+        source.rows().job(id, "run").unwrap().unwrap().due_ms,
+        due_ms
+    );
+    archive_all(&source);
+    let state = without_segments(&source, &dir.path().join("target"));
+    assert_eq!(state.position_at(due_ms - 1).unwrap(), 2);
 }
 
 #[test]

@@ -9,6 +9,7 @@ import html
 import os
 import random
 import re
+import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -26,6 +27,7 @@ from tests.audit.commands import Cli, get
 from tests.audit.history import is_below
 from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import local_cluster, needs_nodes
+from tests.support.waiting import WAIT_S, wait_until
 
 pytestmark = needs_nodes
 
@@ -358,6 +360,18 @@ def test_a_key_finds_its_request_and_no_other(fresh: LocalCluster) -> None:
         assert page.count('data-label="Position"') == len(found)
         assert not cli.lines("log", "replay", "--request", key)
     assert not cli.lines("log", "replay", "--idempotency-key", "token")
+
+
+def test_a_node_without_a_quorum_does_not_say_that_a_key_is_unused() -> None:
+    with local_cluster(nodes=3, quick_elections=True) as cluster:
+        cli = Cli(cluster.endpoints[0])
+        cli.run("session", "create", "shop")
+        assert not cli.lines("log", "replay", "--idempotency-key", "pay-1")
+        cluster.kill(2)
+        cluster.kill(3)
+        words = cli.words("log", "replay", "--idempotency-key", "pay-1", "--timeout", "1s")
+        wait_until(lambda: subprocess.run(words, check=False, timeout=WAIT_S).returncode)
+        assert cli.lines("log", "replay", "--session", "shop")
 
 
 def test_principal_warns_before_it_changes_the_jobs_of_others(fresh: LocalCluster) -> None:

@@ -51,6 +51,11 @@ pub(crate) async fn read_events(
     scope: Scope,
     request: ReadEventsRequest,
 ) -> Reply<ResponseStream<StoredEvent>> {
+    let key = request.filter.as_ref().map(|it| &it.idempotency_key);
+    if key.is_some_and(|key| !key.is_empty()) {
+        // Require a leader. If this node lacks recent events, the reader may repeat a request that took effect.
+        scope.node.replica.barrier(&scope.context).await?;
+    }
     events::record_access(&scope, &request);
     let (messages, outgoing) = mpsc::channel(MESSAGE_BUFFER);
     tasks::spawn(async move {

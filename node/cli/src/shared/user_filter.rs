@@ -32,10 +32,27 @@ pub(crate) fn note_others<'a>(
         Some(user) => format!("{user}/{name}"),
         None => name.to_owned(),
     };
-    let mut principals = principals.into_iter();
-    if let Some(other) = principals.find(|it| !it.is_empty() && !is_user(&own, it)) {
+    if let Some(other) = first_other(&own, principals) {
         note!(
             "warning: --principal sets your name and is not a filter, so this includes the {things} of others, such as {other}\nhint: to select one user's {things}, use --user NAME"
         );
+    }
+}
+
+fn first_other<'a>(own: &str, principals: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    match principals.into_iter().find(|it| !is_user(own, it))? {
+        "" => Some("a caller without a name"),
+        name => Some(name),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_caller_without_a_name_is_somebody_else() {
+        assert_eq!(first_other("ann", ["ann", "ann/support"]), None);
+        assert!(first_other("ann", ["ann", ""]).is_some());
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
+use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -9,20 +10,22 @@ use snakepit_client::{EventFilter, EventQuery, StoredEvent};
 use snakepit_evidence::event::{self, EventJson};
 use snakepit_evidence::filter;
 use snakepit_evidence::source::{Events, LogSource, decode, online};
-use snakepit_report::Kind;
 use snakepit_report::format::without_fraction;
+use snakepit_report::{Kind, Notes};
 
 use super::cursor;
 use super::long_values::{Compared, LongValues};
 use super::printing::{self, Lines};
 use crate::input::signals::stopped;
 use crate::input::time_ms;
-use crate::output::{columns, table};
+use crate::output::{columns, print_note, table};
 use crate::shared::user_filter;
 use crate::{Context, Error, Result, note};
 
 /// Number of past events to print if no position is given.
 const PAST_EVENTS: u64 = 10;
+/// How long a search may be silent.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of events that are printed before the cursor is saved.
 const CURSOR_EVENTS: usize = 1_000;
 
@@ -219,7 +222,7 @@ pub(super) async fn replay(context: &Context, selection: EventOptions) -> Result
     let session = selection.session.clone();
     let mut query = selection.query()?;
     query.with_calls = true;
-    let mut events = source.events(query.clone())?.peekable();
+    let mut events = search(&source, &query)?.peekable();
     let is_empty = Pin::new(&mut events).peek().await.is_none();
     let has_request = !query.filter.request_id.is_empty();
     print_events(context, Box::pin(events), query).await?;
@@ -232,6 +235,28 @@ pub(super) async fn replay(context: &Context, selection: EventOptions) -> Result
         explain_missing(&source, session).await?;
     }
     Ok(())
+}
+
+/// The events of a query. A filter scans the log, and may find nothing for a long time.
+pub(super) fn search(source: &LogSource, query: &EventQuery) -> Result<Events> {
+    let events = source.events(query.clone())?;
+    Ok(match filter::is_open(&query.filter) {
+        true => events,
+        false => with_progress(events, SILENCE_MAX, print_note),
+    })
+}
+
+fn with_progress(events: Events, silence_max: Duration, notes: Notes) -> Events {
+    let events = stream::unfold(events, move |mut events| async move {
+        loop {
+            let next = tokio::time::timeout(silence_max, events.next()).await;
+            match next {
+                Ok(event) => return event.map(|event| (event, events)),
+                Err(_) => notes("still searching; --session, --since and --until shorten a search"),
+            }
+        }
+    });
+    Box::pin(events.fuse())
 }
 
 /// Say why a session has no events: the filters exclude them all, or the session has never existed.
@@ -321,4 +346,24 @@ fn row(compared: &Compared, is_wide: bool) -> [String; 7] {
         ),
     };
     [position, time, session, kind, change, who, cause]
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::Notify;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_search_says_that_it_goes_on() {
+        static NOTED: Notify = Notify::const_new();
+        let after_note = stream::once(async {
+            NOTED.notified().await;
+            Ok::<_, Error>(StoredEvent::default())
+        });
+        let silence_max = Duration::from_millis(1);
+        let events = with_progress(Box::pin(after_note), silence_max, |_| NOTED.notify_one());
+        let count = tokio::time::timeout(Duration::from_secs(60), events.count());
+        assert_eq!(count.await.unwrap(), 1);
+    }
 }

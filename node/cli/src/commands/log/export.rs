@@ -13,7 +13,7 @@ use snakepit_evidence::source::LogSource;
 use snakepit_evidence::{filter, receipt};
 use snakepit_report::format::counted;
 
-use super::events::EventOptions;
+use super::events::{EventOptions, search};
 use super::printing;
 use crate::input::files;
 use crate::output::warn;
@@ -77,7 +77,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
         );
     }
     let warning = Arc::new(Once::new());
-    printing::json_lines(source.events(query.clone())?, move |stored, lines| {
+    printing::json_lines(search(&source, &query)?, move |stored, lines| {
         let mut event = decode_whole(stored)?;
         lines.push(&Line {
             form,

@@ -52,7 +52,9 @@ async fn replay_changed(
     let (mut before, mut after) = (ReplayedRows::without_jobs(), ReplayedRows::without_jobs());
     let (mut progress, mut count) = (Progress::new(notes), 0);
     for id in sessions {
-        let mut events = source.events(EventQuery::range(1, from.max(to)).in_session(&id))?;
+        // This limit excludes nothing. Nodes recognize a diff by it, so that its many access records displace no others.
+        let query = EventQuery::range(1, from.max(to)).with_limit(from.max(to));
+        let mut events = source.events(query.in_session(&id))?;
         let mut revision = 0;
         while let Some(stored) = events.try_next().await? {
             let stored = for_replay(stored)?;

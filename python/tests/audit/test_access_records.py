@@ -118,9 +118,11 @@ def test_a_diff_crowds_out_no_export(tmp_path: Path) -> None:
         auditor.run("session", "export", "patient")
         auditor.run("log", "export", "-s", "patient", "--out", tmp_path / "receipt")
         auditor.run("log", "export", "-s", "patient")
+        auditor.run("log", "export", "-s", "s0", "--from", 2, "--to", last.position)
         auditor.run("log", "export", "--out", tmp_path / "events")
 
     exports = [it for it in records(folder, "eve", "export") if "suppressed" not in it]
     named = [it["operation"] for it in exports if it["session"] == "patient"]
     assert set(named) == {"ExportSession", "GetCheckpoint", "ReadEvents"}
+    assert any(it["session"] == "s0" and it["detail"].startswith("events 2 to") for it in exports)
     assert (exports[-1]["operation"], exports[-1]["session"]) == ("ReadEvents", "")

@@ -30,8 +30,8 @@ pub(crate) enum Kind {
     Denial,
     /// A bulk read of the log or of the state.
     Export,
-    /// An export of one session's events up to a position. A diff makes one for each changed session.
-    SessionPast,
+    /// An export that `log diff` makes for each changed session. Its limit equals its last position.
+    Diff,
     /// A read of one event or one call. The console and `blame` make many.
     Lookup,
 }
@@ -41,14 +41,14 @@ impl Kind {
         match self {
             Self::Rejection => "rejection",
             Self::Denial => "denial",
-            Self::Export | Self::SessionPast => "export",
+            Self::Export | Self::Diff => "export",
             Self::Lookup => "lookup",
         }
     }
 
     fn records_per_window(self) -> u64 {
         match self {
-            Self::Denial | Self::Export | Self::SessionPast => 600,
+            Self::Denial | Self::Export | Self::Diff => 600,
             Self::Rejection | Self::Lookup => 6,
         }
     }
@@ -117,7 +117,7 @@ impl<'a> Access<'a> {
         let refusal_code = match kind {
             Kind::Rejection => Some("unauthenticated"),
             Kind::Denial => Some("permission_denied"),
-            Kind::Export | Kind::SessionPast | Kind::Lookup => None,
+            Kind::Export | Kind::Diff | Kind::Lookup => None,
         };
         if let Some(code) = refusal_code {
             metrics::counter!("snakepit_refused_requests_total", "code" => code).increment(1);
@@ -141,7 +141,7 @@ impl<'a> Access<'a> {
 fn count(kind: Kind, user: &str, operation: &str) -> u64 {
     // A caller could multiply the other limits by trying every method.
     let operation = match kind {
-        Kind::Export | Kind::SessionPast => operation,
+        Kind::Export | Kind::Diff => operation,
         Kind::Rejection | Kind::Denial | Kind::Lookup => "",
     };
     let mut counts = COUNTS.locked();

@@ -39,8 +39,8 @@ pub(super) fn record_access(scope: &Scope, request: &ReadEventsRequest) {
     let is_lookup = request.limit == 1 || from == to || !request.journal_of.is_empty();
     let kind = if is_lookup {
         Kind::Lookup
-    } else if to > 0 && !request.session_id.is_empty() {
-        Kind::SessionPast
+    } else if to > 0 && request.limit == to && !request.session_id.is_empty() {
+        Kind::Diff
     } else {
         Kind::Export
     };

@@ -58,6 +58,8 @@ def test_each_denial_and_export_is_recorded_once(tmp_path: Path) -> None:
                 with pytest.raises(errors.SnakepitError):
                     attempt()
             Cli(ann).run("session", "export", "team/1", code=1)
+            shared.submit("echo", job_name="later", delay_s=3600)
+            Cli(ann).run("job", "stop", "later@team/1")
             [token] = re.findall(r"sp_ann_[\w-]+", ann)
             for path in ("/v1/events", "/v1/variables?session=open", "/log"):
                 url = cluster.mcp_urls[0].removesuffix("/mcp") + path

@@ -255,13 +255,8 @@ async fn stop(context: &Context, client: &Client, id: &JobId) -> Result {
     let is_stopped = client.stop_job(id).await.map_err(failure(id))?;
     let sentence = is_stopped.then(|| format!("asked {id} to stop"));
     print_change(context, id, "stopped", sentence)?;
-    if is_stopped
-        && !context.is_json()
-        && client
-            .job_details(id)
-            .await
-            .is_ok_and(|job| job.has_journal())
-    {
+    // Asking whether it is a workflow would record a denial for another user's job.
+    if is_stopped && !context.is_json() {
         note!("{STOP_NOTE}");
     }
     Ok(())

@@ -564,7 +564,7 @@ class Jobs:
         is_free = is_wait or (error.postpone and postponed < _POSTPONEMENTS_MAX)
         if response.success or error.no_retry or shown.stopped or (job.failures >= retries and not is_free):
             if_successful = "it was stopped" if shown.stopped else ""
-            shown.reason = if_successful if response.success else f"the tool raised {error.type}"
+            shown.reason = if_successful if response.success else f"the tool has raised {error.type}"
             step = shown.result.metadata.pop(FAILED_STEP, "")
             details = f" (step {step})" if step else ""
             if not response.success and job.journal.is_retried and job.journal.entries:

@@ -128,9 +128,12 @@ impl Form {
 }
 
 impl Field {
-    /// Whether this is an input that was left empty, and can't mean an empty string.
+    /// Whether this is an input that was left empty, and can't mean an empty string. An empty file has a file name.
     fn is_blank(&self, parameter: Parameter<'_>) -> bool {
-        self.kind == Kind::Text && self.content.is_empty() && !parameter.takes(JsonType::String)
+        self.kind == Kind::Text
+            && self.content.is_empty()
+            && !parameter.is_untyped()
+            && (parameter.takes_bytes() || !parameter.accepts("\"\""))
     }
 
     fn is_bytes(&self, parameter: Parameter<'_>) -> bool {

@@ -56,6 +56,8 @@ fn fields_get_the_types_of_the_schema() {
         (r#"{"type":"array","items":BYTES}"#, Kind::File, "[]", r#"[{"__snakepit_bytes__":"W10="}]"#),
         (r#"{"prefixItems":[{"type":"integer"},BYTES]}"#, Kind::Text, "1|hi", r#"[1,{"__snakepit_bytes__":"aGk="}]"#),
         (BYTES, Kind::Text, "aGk=", r#"b"aGk=""#),
+        (BYTES, Kind::Text, "", ""),
+        (r#"{"enum":["a","b"]}"#, Kind::Text, "", ""),
         ("{}", Kind::Text, "1", r#""1""#),
         ("{}", Kind::Json, "1", "1"),
         ("{}", Kind::Json, "{", "x is declared as JSON, but is not valid"),

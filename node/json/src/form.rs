@@ -143,9 +143,11 @@ impl Field {
     /// Whether the only field with its name is the item of a list, rather than the whole argument.
     fn is_item(&self, parameter: Parameter<'_>) -> bool {
         let is_whole = || Text::parse(&self.content).is_ok_and(|json| parameter.takes(json.kind()));
+        // A file that can be an item is one, whatever it contains.
+        let is_document = || self.kind == Kind::File && parameter.item(0).takes(JsonType::String);
         parameter.takes(JsonType::Array)
             && !parameter.takes(JsonType::String)
-            && (self.is_bytes(parameter.item(0)) || !is_whole())
+            && (is_document() || !is_whole())
     }
 
     /// Text stays a string if the schema allows that, so that a postcode keeps its leading zeros.

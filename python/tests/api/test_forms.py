@@ -90,11 +90,18 @@ def test_inputs_that_a_browser_left_empty_are_omitted(api):
     assert sender("POST call/echo", {"value": 1})["result"] == 1
 
 
+def test_the_headers_of_dotnet_and_java_clients_are_accepted(api):
+    sender = api.having(content_type='multipart/form-data; charset=UTF-8; boundary="b"')
+    body = form("name=image; filename=a; filename*=utf-8''a\r\nContent-Transfer-Encoding: binary")
+    assert sender("POST call/scan", body)["result"][0] == hashlib.sha256().hexdigest()
+
+
 def test_an_error_names_what_is_wrong_with_a_form(api):
     sender = api.having(content_type="multipart/form-data; boundary=b")
     for body, cause in [
         (form('name="image"')[:-7], "incomplete"),
         (form('filename="a"'), "has no name"),
+        (form('name="image"\r\nContent-Transfer-Encoding: base64'), "Content-Transfer-Encoding"),
         (form('name="label"'), "image is missing"),
         (form('name="image"', 'name="image"'), "image must have the type string"),
     ]:

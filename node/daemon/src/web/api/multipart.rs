@@ -33,6 +33,16 @@ pub(super) async fn parse(content_type: &str, body: Bytes) -> Result<Form> {
         }
         let name = part.name().map(str::to_owned);
         let name = name.ok_or_else(|| invalid("a field has no name"))?;
+        // The parser doesn't decode these, so the tool would get the encoded text as its file.
+        if let Some(encoding) = part.headers().get("content-transfer-encoding")
+            && !["binary", "8bit", "7bit"]
+                .iter()
+                .any(|plain| encoding.as_bytes().eq_ignore_ascii_case(plain.as_bytes()))
+        {
+            return Err(Problem::invalid(format!(
+                "the field {name:.100} has an unsupported Content-Transfer-Encoding; hint: send its content unencoded"
+            )));
+        }
         let kind = match (part.file_name(), part.content_type()) {
             (Some(_), _) => Kind::File,
             (None, Some(media)) if media.essence_str() == "application/json" => Kind::Json,

@@ -63,6 +63,7 @@ fn returned(result: worker_proto::Result) -> Option<ToolChunk> {
             success: true,
             result: Some(value),
             binary_result: result.binary_value,
+            metadata: result.metadata,
             ..ExecuteToolResponse::default()
         })
     })

@@ -98,6 +98,15 @@ snakepit_machine::text_enum! {
         StrictQueue = "strict_queue",
         /// Always the same worker; calls are rejected while it is busy.
         StrictFailFast = "strict_fail_fast",
+        /// Any worker, preferably on the node that receives the call.
+        None = "none",
+    }
+}
+
+impl Affinity {
+    /// Whether sessions are bound to their workers.
+    pub fn is_strict(self) -> bool {
+        matches!(self, Self::StrictQueue | Self::StrictFailFast)
     }
 }
 
@@ -251,7 +260,7 @@ pool_settings! {
         placement: BTreeMap<String, String> = BTreeMap::new();
         /// Which worker runs a session's calls. See docs/operations/pools.md#session-affinity.
         affinity: Affinity = Affinity::default();
-        /// What the event log records about each call. See docs/operations/pools.md#call-journal.
+        /// What the event log records about each call. See docs/operations/pools.md#call-recording.
         journal: Journal = Journal::default();
         /// Refuse a deploy that would break open jobs. See docs/guides/deploy.md#open-jobs.
         protect_jobs: bool = false;
@@ -389,7 +398,7 @@ impl PoolSettings {
         problems.extend(label_problems("labels", &self.labels));
         problems.extend(placement_problems(&self.placement));
         problems.extend(snakepit_schedule::problems(&self.schedules));
-        if !self.schedules.is_empty() && self.affinity != Affinity::Hint {
+        if !self.schedules.is_empty() && self.affinity.is_strict() {
             problems.push(
                 "schedules: a pool with strict affinity cannot run jobs; set affinity to hint"
                     .into(),

@@ -39,6 +39,8 @@ pub(super) fn record_access(scope: &Scope, request: &ReadEventsRequest) {
     let is_lookup = request.limit == 1 || from == to || !request.journal_of.is_empty();
     let kind = if is_lookup {
         Kind::Lookup
+    } else if to > 0 && !request.session_id.is_empty() {
+        Kind::SessionPast
     } else {
         Kind::Export
     };
@@ -63,7 +65,7 @@ async fn check_previous(scope: &Scope, position: u64, hash: bytes::Bytes) -> Res
         replica.read_blocking(
             move |state| match resume::has_event(state, position, &hash)? {
                 true => Ok(()),
-                false => Err(Failure::Refused(resume::replaced_message(state, position))),
+                false => Err(Failure::log_replaced(state, position)),
             },
         );
     check.await

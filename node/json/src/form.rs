@@ -128,9 +128,12 @@ impl Form {
 }
 
 impl Field {
-    /// Whether this is an input that was left empty, and can't mean an empty string.
+    /// Whether this is an input that was left empty, and can't mean an empty string. An empty file has a file name.
     fn is_blank(&self, parameter: Parameter<'_>) -> bool {
-        self.kind == Kind::Text && self.content.is_empty() && !parameter.takes(JsonType::String)
+        self.kind == Kind::Text
+            && self.content.is_empty()
+            && !parameter.is_untyped()
+            && (parameter.takes_bytes() || !parameter.accepts("\"\""))
     }
 
     fn is_bytes(&self, parameter: Parameter<'_>) -> bool {
@@ -140,9 +143,11 @@ impl Field {
     /// Whether the only field with its name is the item of a list, rather than the whole argument.
     fn is_item(&self, parameter: Parameter<'_>) -> bool {
         let is_whole = || Text::parse(&self.content).is_ok_and(|json| parameter.takes(json.kind()));
+        // A file that can be an item is one, whatever it contains.
+        let is_document = || self.kind == Kind::File && parameter.item(0).takes(JsonType::String);
         parameter.takes(JsonType::Array)
             && !parameter.takes(JsonType::String)
-            && (self.is_bytes(parameter.item(0)) || !is_whole())
+            && (is_document() || !is_whole())
     }
 
     /// Text stays a string if the schema allows that, so that a postcode keeps its leading zeros.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import threading
 from collections import Counter, OrderedDict, UserList, deque
@@ -177,6 +178,8 @@ def _generated() -> Iterator[int]:
          'result["parent"]["parent"]', "is of type object"),
         ({1: {2j}}, 'result["1"][0]', "is of type complex"),
         ([_generated()], "result[0]", "list()"),
+        (io.BytesIO(), "result", "its read() returns"),
+        (type("Png", (type("Image", (), {"__module__": "PIL.Image"}),), {})(), "result", "send the bytes"),
         ({"a": Broken()}, 'result["a"]', "Broken.to_dict() failed: RuntimeError: no"),
         ({"a": {(1, 2): 3}}, 'result["a"]', "has a key of type tuple"),
         ({"a": {1: "a", "1": "b"}}, 'result["a"]', "has two keys"),

@@ -5,6 +5,7 @@ No library is imported here, because an object of a library can only exist if th
 
 from __future__ import annotations
 
+import io
 import operator
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -100,6 +101,11 @@ def _prediction(value: Any) -> dict[str, Any]:
 
 
 def _advice(kind: type) -> str:
+    # A file is also an iterator, and `tempfile` wraps its files.
+    if issubclass(kind, io.IOBase) or kind.__name__ == "_TemporaryFileWrapper":
+        return "send the bytes or text that its read() returns"
+    if any(name_of(base) == "PIL.Image.Image" for base in kind.__mro__):
+        return "save it to an io.BytesIO, and send the bytes"
     if issubclass(kind, Iterator):
         return "put it into list()"
     if kind.__module__.startswith("snakepit") and hasattr(kind, "id"):

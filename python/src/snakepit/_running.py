@@ -67,6 +67,11 @@ class Running(Protocol):
         ...
 
     @property
+    def is_sealed(self) -> bool:
+        """Whether the call's session is sealed."""
+        ...
+
+    @property
     def stop_request(self) -> StopRequest | None:
         """None if the call is no job."""
         ...

@@ -79,7 +79,7 @@ class AsyncJob(Generic[T_co]):
         - WrongResult if you passed a function to `submit` and the result doesn't match its return type.
         """
         transport = self._checked_sender().transport
-        waiting, ended = jobs.Waiting(self._address, timeout_s), None
+        waiting, ended = jobs.Waiting(self._address, timeout_s, is_typed=self._convert is not None), None
         while ended is None:
             ended = await AsyncSender(transport, waiting.limit_s()).run(waiting.ask())
         if ended.error is not None:

@@ -26,7 +26,7 @@ from snakepit._testing._pool import Pool
 from snakepit._tools import _django
 from snakepit._transport import _methods
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
-from snakepit._values import _tool_errors
+from snakepit._values import _table_types, _tool_errors
 from snakepit.worker._calls import _outcome
 from snakepit.worker._calls._invocation import CHUNK_CREDITS_DEFAULT, Invocation, SyncCredits
 from snakepit.worker._calls._outcome import CANCELLED
@@ -118,8 +118,9 @@ class Worker:
         metadata = {UNSAFE_REPLAY: self._unsafe_replays.pop()} if job and self._unsafe_replays else {}
         if job and (warning := early_warning(invocation, result)):
             metadata[WARNING] = warning
-        if step := result.metadata.get(FAILED_STEP):
-            metadata[FAILED_STEP] = step
+        for key in (FAILED_STEP, _table_types.KEY):
+            if text := result.metadata.get(key):
+                metadata[key] = text
         return pb.ExecuteToolResponse(
             success=result.success,
             result=result.value,
@@ -278,7 +279,9 @@ class ChunkStream:
             raise StopIteration
         if not item.success:
             raise _tool_errors.read(item.error, is_only_attempt=True)
-        returned = pb.ExecuteToolResponse(success=True, result=item.value, binary_result=item.binary_value)
+        returned = pb.ExecuteToolResponse(
+            success=True, result=item.value, binary_result=item.binary_value, metadata=item.metadata
+        )
         if not self._with_result or tools.value_of(returned) is None:
             raise StopIteration
         return pb.ToolChunk(is_final=True, result=returned)

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import re
 import sys
 from collections.abc import Callable
 from typing import Any, Final
 
+from snakepit._running import current, workflow_body
+from snakepit._tools import _table_changes
 from snakepit._tools._conversion import Reader, checked, first_of, map_parts
 from snakepit._tools._types import Type, parse
-from snakepit._values._argument_types import EACH, TypedList
+from snakepit._values import _encoding, _table_types
+from snakepit._values._argument_types import EACH, TypedList, TypedMap
 from snakepit._values._arrays import DTYPES
 from snakepit._values._tables import TIGHT
 
@@ -19,16 +23,38 @@ _WHOLE: Final = re.compile(r"0|-?[1-9]\d*", re.ASCII)
 
 def maker_of(parsed: Type) -> Reader | None:
     """The function that creates an array, a tensor, or a table of pandas or polars; None for other types."""
-    makers: dict[str, Callable[[Any], Any]] = {
-        "numpy.ndarray": _array,
-        "torch.Tensor": _tensor,
-        "pandas.DataFrame": _frame,
-        "pandas.Series": _series,
-        "pandas.Index": _index,
-        "polars.DataFrame": parsed.origin,
-        "polars.Series": parsed.origin,
-    }
-    return checked(parsed.origin, makers[parsed.name]) if parsed.name in makers else None
+    if parsed.name in _table_types.NAMES:
+        return checked(parsed.origin, functools.partial(_table, parsed.name))
+    make = {"numpy.ndarray": _array, "torch.Tensor": _tensor}.get(parsed.name)
+    return make and checked(parsed.origin, make)
+
+
+def has_tables(parsed: Type) -> bool:
+    """Whether a type has a table of pandas or polars at any depth."""
+    return any(one.name in _table_types.NAMES for one in parsed.within(skipping="model"))
+
+
+def check_tables(value: object, decode: Callable[[], Any], source: str, types: str = "") -> None:
+    """Warn of the tables in a value that change if they are created from its JSON, which `decode` returns.
+
+    `types` is what `_argument_types.describe` has said about the value.
+    """
+    tables = []
+    # This is only advice, and must not fail a call.
+    with contextlib.suppress(Exception):
+        tables = [(path, table) for path, table in _table_types.find(value) if not _is_plain(table)]
+    if not tables:
+        return
+    try:
+        sent = decode()
+        if types:
+            sent = TypedMap(sent) if isinstance(sent, dict) else TypedList(sent)
+            sent.types = _encoding.decode_json(types.encode())
+        for path, table in tables:
+            arrived = _table(_table_types.name_of(table), _table_types.at(sent, path))
+            _table_changes.compare(table, arrived, source)
+    except Exception:
+        _table_changes.warn_of_all(source)
 
 
 def dtype_of(parsed: Type) -> Any:
@@ -142,6 +168,51 @@ def _tensor(value: Any) -> Any:
         return torch.tensor(value, dtype=getattr(torch, name, None) if name in DTYPES else None)
     except (TypeError, ValueError):
         return value  # For example, a tool can pad rows of different lengths itself.
+
+
+def _is_plain(table: Any) -> bool:
+    """Whether a table certainly survives JSON. This saves creating a large frame of numbers again."""
+    return (
+        _table_types.name_of(table) == "pandas.DataFrame"
+        and not table.empty
+        and str(table.index.dtype) == "int64"
+        and all(type(label) is str for label in table.columns)
+        and all(str(dtype) in ("int64", "float64", "bool") for dtype in table.dtypes)
+    )
+
+
+def _table(name: str, value: Any) -> Any:
+    """Create a table. That of a typed result has a description, unless its worker is older."""
+    described = getattr(value, "types", None)
+    if not isinstance(described, _table_types.Described):
+        return _from_form(name, value)
+    form, source = dict(value) if isinstance(value, dict) else list(value), described.source
+    if described.table["type"] != name:
+        return _from_form(name, form)
+    if name.startswith("polars"):
+        table = _from_form(name, form)
+        _table_changes.compare_dtypes(described.table["dtypes"], table, source)
+        return table
+    try:
+        table, changed = _table_types.restore(form, described.table)
+    except Exception:
+        _table_changes.warn_of_all(source)
+        return _from_form(name, form)
+    _table_changes.warn(table, changed, source)
+    if workflow_body.get() is None and ((call := current.get()) is None or call.job is None):
+        return table
+    # A job may have passed this table to a step before, whose stored result is found by its arguments.
+    as_before = _from_form(name, form)
+    with contextlib.suppress(Exception):
+        _table_changes.compare(table, as_before, f"{source}, which a job receives,")
+    return as_before
+
+
+def _from_form(name: str, value: Any) -> Any:
+    library, _, kind = name.partition(".")
+    if library == "polars":
+        return getattr(sys.modules[library], kind)(value)
+    return {"DataFrame": _frame, "Series": _series, "Index": _index}[kind](value)
 
 
 def _index(value: Any) -> Any:

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from snakepit._tools import _readers, _scalars, _validators
 from snakepit._tools._annotations import annotations_of
+from snakepit._tools._arrays import has_tables
 from snakepit._tools._callables import is_stream
 from snakepit._tools._conversion import Reader, checked, reason, unchanged
 from snakepit._tools._sameness import struct_form
@@ -66,6 +67,7 @@ class Results:
         else:
             # A call can read a single value as a stream. For a generator, such an annotation says nothing.
             self.item = self.result = ANY if self.is_stream else whole
+        self.has_tables = has_tables(self.item) or has_tables(self.result)
         self._writer = _Writer()
         may_warn = any(
             one.kind in _WITH_FIELDS for t in (self.item, self.result) for one in t.within(skipping="model")

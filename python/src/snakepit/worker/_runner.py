@@ -14,10 +14,11 @@ from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._running import current, runs_jobs, workflow_hosts
+from snakepit._tools import _table_changes
 from snakepit._tools._callables import take_places
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _trace_context
-from snakepit._values import _encoding, _tool_errors
+from snakepit._values import _encoding, _table_types, _tool_errors
 from snakepit.errors import Exhausted, Invalid
 from snakepit.worker._calls import _failure_log, _outcome, _subjects
 from snakepit.worker._calls._callbacks import Callbacks
@@ -239,6 +240,11 @@ class Runner:
         except (Invalid, Exhausted) as error:
             mark_final(error)
             raise
+        if (types := invocation.table_types) and result.success:
+            if result.ByteSize() + len(types) <= self._bytes_max - _outcome.FRAME_BYTES:
+                result.metadata[_table_types.KEY] = types
+            else:
+                _table_changes.warn_of_all(f"the result of {invocation.call.tool}")
         if type(value) is _items.LargeLastItem:
             result.metadata[_items.LAST_ITEM] = "1"
         if not result.success and invocation.job is not None:

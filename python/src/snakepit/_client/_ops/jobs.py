@@ -208,7 +208,12 @@ class Waiting:
     """Waits for the end of a job with short requests, each of which any node can answer."""
 
     def __init__(
-        self, job: Address, timeout_s: float | timedelta | None, clock: Callable[[], float] = time.monotonic
+        self,
+        job: Address,
+        timeout_s: float | timedelta | None,
+        clock: Callable[[], float] = time.monotonic,
+        *,
+        is_typed: bool = False,
     ) -> None:
         if isinstance(timeout_s, timedelta):
             timeout_s = timeout_s.total_seconds()
@@ -216,6 +221,7 @@ class Waiting:
         self._timeout_s = timeout_s
         self._clock = clock
         self._deadline = math.inf if timeout_s is None else clock() + timeout_s
+        self._is_typed = is_typed
         self._is_in_tool = current.get() is not None
 
     def limit_s(self) -> float:
@@ -228,7 +234,7 @@ class Waiting:
         """The ended job, or None to ask again. Raises StillRunning if the time is over."""
         if (body := workflow_body.get()) is not None:
             timeout_ms = None if math.isinf(self._deadline) else _timeout_ms(self._timeout_s)
-            return status_of((yield body.result(self._job, timeout_ms)))
+            return status_of((yield body.result(self._job, timeout_ms)), is_typed=self._is_typed)
         began, remaining_s = self._clock(), self._remaining_s()
         wait_s = 0.0 if self._is_in_tool else min(_WAIT_S, remaining_s)
         try:
@@ -237,7 +243,7 @@ class Waiting:
             # Waiting requests have a limit of their own.
             job = yield _get(self._job)
         if job.state not in OPEN:
-            return status_of(job)
+            return status_of(job, is_typed=self._is_typed)
         if job.blocked:
             raise blocked(job)
         if self._is_in_tool and remaining_s:
@@ -361,7 +367,7 @@ def _get(job: Address, wait_s: float = 0, *, arguments: bool = False) -> Call[pb
     return job.scope.call(_methods.GET_JOB, request, lambda response: response)
 
 
-def status_of(job: pb.Job) -> JobStatus:
+def status_of(job: pb.Job, *, is_typed: bool = False) -> JobStatus:
     """The state of a job, with its values."""
     error = error_of(job)
     has_value = error is None and job.result.success
@@ -371,7 +377,7 @@ def status_of(job: pb.Job) -> JobStatus:
     return listed(
         job,
         progress=progress,
-        value=_tool_values.decode(job.result.result, job.result.binary_result or None) if has_value else None,
+        value=tools.value_of(job.result, job.tool if is_typed else "") if has_value else None,
         error=error,
     )
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -13,12 +14,12 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.cluster_v1_pb2 import ListToolsRequest
 from snakepit._proto.session_v1_pb2 import Submit
 from snakepit._stored_paths import keep_stored_path
-from snakepit._tools import _typed_calls
+from snakepit._tools import _arrays, _typed_calls
 from snakepit._tools._conversion import Reader
 from snakepit._tools._tool import F
 from snakepit._transport import _methods, _status
 from snakepit._transport._methods import A, Method, Q
-from snakepit._values import _argument_types, _chunks, _tool_errors, _tool_values
+from snakepit._values import _argument_types, _chunks, _table_types, _tool_errors, _tool_values
 from snakepit.errors import Invalid, SessionNotFoundError, SnakepitError, ToolError
 
 # Metadata of the last chunk of a stream if the tool raised an exception.
@@ -197,7 +198,9 @@ def call(
     """Run a tool."""
     request = _request(tool, arguments, session_id, options)
     method = _REPEATABLE_CALL if options.idempotent or options.idempotency_key else _methods.EXECUTE_TOOL
-    return _scope(options).call(_waiting(method, options), request, _result)
+    is_typed = isinstance(arguments, _typed_calls.NotedArguments)
+    read = functools.partial(_result, typed_tool=tool) if is_typed else _result
+    return _scope(options).call(_waiting(method, options), request, read)
 
 
 def may_have_lost_job(call: Call[CallResult], error: SnakepitError) -> bool:
@@ -265,7 +268,10 @@ def converting(call: Call[ToolChunk | None], convert: Reader) -> Call[ToolChunk 
 
     def read(response: pb.ToolChunk) -> ToolChunk | None:
         chunk = call.read(response)
-        return None if chunk is None else replace(chunk, value=convert(chunk.value))
+        if chunk is None:
+            return None
+        source = f"an item of {call.request.tool_name}"
+        return replace(chunk, value=convert(_table_types.attach(chunk.value, response.metadata, source)))
 
     return replace(call, read=read)
 
@@ -323,11 +329,16 @@ def add_arguments(request: pb.ExecuteToolRequest | Submit, arguments: Mapping[st
         request.parameters[name].CopyFrom(encoded)
         if payload is not None:
             request.binary_parameters[name] = payload
-        if type(value) not in _SELF_DESCRIBING and (types := _argument_types.describe(value)):
+        types = "" if type(value) in _SELF_DESCRIBING else _argument_types.describe(value)
+        if types:
             request.metadata[f"{_argument_types.PREFIX}{name}"] = types
         may_have_arrays = objects or name in known or type(value) not in _SELF_DESCRIBING
         if may_have_arrays and (dtypes := _argument_types.dtypes_in(value)):
             request.metadata[f"{_argument_types.DTYPES_PREFIX}{name}"] = dtypes
+        if may_have_arrays:
+            tool = request.tool if isinstance(request, Submit) else request.tool_name
+            source = f"the argument {name} of {tool}" if tool else f"the argument {name}"
+            _arrays.check_tables(value, functools.partial(_tool_values.decode, encoded), source, types)
     if isinstance(arguments, _typed_calls.NotedArguments):
         request.metadata.update(arguments.metadata)
     if isinstance(arguments, Arguments):
@@ -355,17 +366,20 @@ def error_of(response: pb.ExecuteToolResponse, *, is_only_attempt: bool = False)
     return error
 
 
-def value_of(response: pb.ExecuteToolResponse) -> Any:
-    """What a tool has returned. Raises its exception."""
+def value_of(response: pb.ExecuteToolResponse, typed_tool: str = "") -> Any:
+    """What a tool has returned. Raises its exception. With `typed_tool`, the value is for a typed call."""
     if not response.success:
         # A job exists even if it fails.
         raise error_of(response, is_only_attempt=response.attempts <= 1 and JOB_ID not in response.metadata)
-    return _tool_values.decode(response.result, response.binary_result or None)
+    value = _tool_values.decode(response.result, response.binary_result or None)
+    return (
+        _table_types.attach(value, response.metadata, f"the result of {typed_tool}") if typed_tool else value
+    )
 
 
-def _result(response: pb.ExecuteToolResponse) -> CallResult:
+def _result(response: pb.ExecuteToolResponse, typed_tool: str = "") -> CallResult:
     return CallResult(
-        value=value_of(response),
+        value=value_of(response, typed_tool),
         node_id=response.node_id,
         worker_id=response.worker_id,
         call_id=response.call_id,
@@ -388,6 +402,7 @@ def _yielded(chunk: pb.ToolChunk) -> ToolChunk | None:
     # Snakepit ends a stream with an empty chunk that the tool did not yield.
     if chunk.data or not chunk.is_final:
         metadata = dict(chunk.metadata)
+        metadata.pop(_table_types.KEY, None)
         value = _chunks.decode_chunk(chunk.data, metadata)
         return ToolChunk(value, chunk.number, chunk.call_id, metadata)
     return None

@@ -75,6 +75,7 @@ class Invocation:
         "stop_reason",
         "stop_request",
         "suspend_request",
+        "table_types",
         "task",
         "telemetry",
         "thread",
@@ -107,6 +108,8 @@ class Invocation:
         self.suspend_request: threading.Event | None = None
         # The value from `set_result`, if there is one.
         self.stated_result: tuple[object, ...] = ()
+        # The description of the tables in the value that was encoded last.
+        self.table_types = ""
         # The id of the thread that runs it; 0 before and after that.
         self.thread = 0
         # Its exception, until that is logged.
@@ -135,6 +138,11 @@ class Invocation:
     def job(self) -> JobAttempt | None:
         """The job of the call, if it is an attempt of one."""
         return self.call.job if self.call.HasField("job") else None
+
+    @property
+    def is_sealed(self) -> bool:
+        """Whether the call's session is sealed."""
+        return self.call.session_id.startswith(SEALED_PREFIX)
 
     @property
     def module(self) -> str:
@@ -186,7 +194,7 @@ class Invocation:
 
     def check_subject(self, request: object) -> None:
         """Warn if a request takes work from a sealed session to one outside its subject."""
-        if self.call.session_id.startswith(SEALED_PREFIX):
+        if self.is_sealed:
             _subjects.check(self, request)
 
     def set_result(self, value: object) -> None:

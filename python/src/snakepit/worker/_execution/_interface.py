@@ -20,7 +20,7 @@ from snakepit._tools import _arrays, _typed_arguments
 from snakepit._tools._conversion import Reader
 from snakepit._tools._pydantic_fields import FieldReader
 from snakepit._tools._results import Results
-from snakepit._values import _argument_types, _chunks, _encoding, _models, _tool_values
+from snakepit._values import _argument_types, _chunks, _encoding, _models, _table_types, _tool_values
 from snakepit._values._forms import MisfitError
 from snakepit.errors import Invalid
 from snakepit.worker._calls._invocation import Invocation
@@ -89,9 +89,17 @@ class Interface:
             # A stream need not return anything.
             if value is not None or item or not (call.stream or results.is_stream):
                 value = results.apply(value, item=item)
-            return _tool_values.encode_result(value, arrays=results.typed and call.nested_arrays)
+            encoded = _tool_values.encode_result(value, arrays=results.typed and call.nested_arrays)
+            if results.has_tables:
+                decode = functools.partial(_tool_values.decode, *encoded)
+                # The last item of a job can become its result.
+                invocation.table_types = _describe_tables(call, value, decode)
+                if item:
+                    # The messages for a job's items have no metadata.
+                    _arrays.check_tables(value, decode, f"an item of the job {call.tool}")
+            return encoded
 
-        chosen = self.encode if results.is_idle else encode
+        chosen = self.encode if results.is_idle and not results.has_tables else encode
         return functools.partial(_models.with_text, chosen) if _wants_text(call, results) else chosen
 
     def chunk(self, invocation: Invocation, yielded: Any) -> tuple[bytes, bool, dict[str, str]]:
@@ -103,9 +111,17 @@ class Interface:
         def encode(value: Any) -> tuple[bytes, bool, dict[str, str]]:
             data, is_final = _chunks.parts(value)
             chunk = _chunks.StreamChunk(results.apply(data, item=True), is_final)
-            return _chunks.encode_chunk(chunk, arrays=results.typed and call.nested_arrays)
+            encoded, is_final, metadata = _chunks.encode_chunk(
+                chunk, arrays=results.typed and call.nested_arrays
+            )
+            # Only the Python client asks for nested arrays. Others would show the metadata of a chunk.
+            if results.has_tables and call.nested_arrays:
+                decode = functools.partial(_encoding.decode_json, encoded)
+                if types := _describe_tables(call, chunk.data, decode):
+                    metadata[_table_types.KEY] = types
+            return encoded, is_final, metadata
 
-        chosen = self.encode_chunk if results.is_idle else encode
+        chosen = self.encode_chunk if results.is_idle and not results.has_tables else encode
         return _models.with_text(chosen, yielded) if _wants_text(call, results) else chosen(yielded)
 
     def encode(self, value: Any) -> tuple[WireAny, bytes | None]:
@@ -142,6 +158,16 @@ def convert(arguments: dict[str, Any], readers: Mapping[str, Reader]) -> dict[st
             is_refusal = isinstance(cause, (ValueError, TypeError))
             raise error.as_invalid(f"argument {name}") from None if is_refusal else cause
     return arguments
+
+
+def _describe_tables(call: Call, value: Any, decode: Callable[[], Any]) -> str:
+    """The description of the tables in a result; empty if it has none."""
+    # A job's result can also be read by another client than the one that submitted it.
+    if _argument_types.READS_JSON in call.metadata and not call.HasField("job"):
+        return ""
+    if not (types := _table_types.describe(value, decode)):
+        _arrays.check_tables(value, decode, f"the result of {call.tool}")
+    return types
 
 
 def _wants_text(call: Call, results: Results) -> bool:

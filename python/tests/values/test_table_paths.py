@@ -233,6 +233,16 @@ def test_columns_may_have_the_names_of_the_tight_form(frames: Paths) -> None:
     assert_equal(frames.send("call", frame).arrived, frame)
 
 
+def test_categories_of_removed_rows_stay_in_the_worker(frames: Paths) -> None:
+    orders = pd.DataFrame({"customer": pd.Categorical(["ada", "bob"])}, pd.CategoricalIndex(["a-1", "b-1"]))
+    trip = frames.send("call", orders[orders.customer == "ada"])
+    assert_equal(
+        trip.arrived, pd.DataFrame({"customer": pd.Categorical(["ada"])}, pd.CategoricalIndex(["a-1"]))
+    )
+    [warning] = trip.warnings
+    assert "column 'customer', the labels" in warning
+
+
 def test_warning_names_no_column_of_a_sealed_session() -> None:
     @tool
     def visits(session: Session) -> Iterator[pd.DataFrame]:

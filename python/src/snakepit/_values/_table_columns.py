@@ -124,6 +124,9 @@ def _describe_dtype(column: Any, patches: bool) -> Description:
         inferred = column.astype(dtype.categories.dtype).astype("category").dtype.categories
         if is_same(inferred, dtype.categories):
             return {"categories": _name(inferred.dtype), "ordered": dtype.ordered}
+    # A filter keeps the categories of the rows that it removes, and the caller may have no right to those.
+    if not dtype.ordered and column.nunique() < len(dtype.categories):
+        return {"categories": _name(dtype.categories.dtype), "ordered": False}
     if not patches:
         return {"dtype": "object"}
     return {"categories": pack(dtype.categories), "ordered": dtype.ordered}

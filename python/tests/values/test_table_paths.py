@@ -243,6 +243,19 @@ def test_categories_of_removed_rows_stay_in_the_worker(frames: Paths) -> None:
     assert "column 'customer', the labels" in warning
 
 
+def test_table_under_another_annotation_reads_as_before() -> None:
+    @tool
+    def visits() -> tuple[pd.DataFrame, np.ndarray, Any]:
+        labels: Any = VISITS.columns
+        return VISITS, labels, VISITS["count"]
+
+    with testing.connect([visits]) as client:
+        frame, array, other = client.call(visits).value
+    assert_equal(frame, VISITS)
+    assert array.tolist() == ["day", "count"]
+    assert (type(other), other) == (dict, {"90210": 3})
+
+
 def test_warning_names_no_column_of_a_sealed_session() -> None:
     @tool
     def visits(session: Session) -> Iterator[pd.DataFrame]:

@@ -34,6 +34,14 @@ def has_tables(parsed: Type) -> bool:
     return any(one.name in _table_types.NAMES for one in parsed.within(skipping="model"))
 
 
+def is_table_at(types: list[Type], sent: Any, path: _table_types.Path) -> bool:
+    """Whether one of these types has a table at a path in a value's JSON."""
+    for n in path:
+        key = list(sent)[n] if isinstance(sent, dict) else n
+        types, sent = [choice.at(key) for one in types for choice in one.choices], sent[key]
+    return any(choice.name in _table_types.NAMES for one in types for choice in one.choices)
+
+
 def check_tables(value: object, decode: Callable[[], Any], source: str, types: str = "") -> None:
     """Warn of the tables in a value that change if they are created from its JSON, which `decode` returns.
 

@@ -71,13 +71,18 @@ def at(sent: Any, path: Path) -> Any:
     return sent
 
 
-def describe(value: object, decode: Callable[[], Any]) -> str:
-    """The description of a value's tables; empty if it has none, or too many. `decode` returns its JSON."""
+def describe(value: object, decode: Callable[[], Any], is_wanted: Callable[[Any, Path], bool]) -> str:
+    """The description of a value's tables; empty if it has none, or too many.
+
+    `decode` returns the value's JSON. `is_wanted` gets that, and the path of a table.
+    """
     # The result is still valid without it.
     with contextlib.suppress(Exception):
         if not (found := list(find(value))):
             return ""
         sent = decode()
+        if not (found := [(path, table) for path, table in found if is_wanted(sent, path)]):
+            return ""
         for patches in (True, False):
             tables = [(path, _describe(table, at(sent, path), patches)) for path, table in found]
             text = base64.b64encode(zlib.compress(_encoding.encode_json(tables))).decode()

@@ -93,7 +93,7 @@ class Interface:
             if results.has_tables:
                 decode = functools.partial(_tool_values.decode, *encoded)
                 # The last item of a job can become its result.
-                invocation.table_types = _describe_tables(call, value, decode)
+                invocation.table_types = _describe_tables(call, results, value, decode)
                 if item:
                     # The messages for a job's items have no metadata.
                     _arrays.check_tables(value, decode, f"an item of the job {call.tool}")
@@ -117,7 +117,7 @@ class Interface:
             # Only the Python client asks for nested arrays. Others would show the metadata of a chunk.
             if results.has_tables and call.nested_arrays:
                 decode = functools.partial(_encoding.decode_json, encoded)
-                if types := _describe_tables(call, chunk.data, decode):
+                if types := _describe_tables(call, results, chunk.data, decode):
                     metadata[_table_types.KEY] = types
             return encoded, is_final, metadata
 
@@ -160,12 +160,14 @@ def convert(arguments: dict[str, Any], readers: Mapping[str, Reader]) -> dict[st
     return arguments
 
 
-def _describe_tables(call: Call, value: Any, decode: Callable[[], Any]) -> str:
+def _describe_tables(call: Call, results: Results, value: Any, decode: Callable[[], Any]) -> str:
     """The description of the tables in a result; empty if it has none."""
     # A job's result can also be read by another client than the one that submitted it.
     if _argument_types.READS_JSON in call.metadata and not call.HasField("job"):
         return ""
-    if not (types := _table_types.describe(value, decode)):
+    # The readers of other types, such as arrays, expect plain JSON.
+    is_wanted = functools.partial(_arrays.is_table_at, [results.item, results.result])
+    if not (types := _table_types.describe(value, decode, is_wanted)):
         _arrays.check_tables(value, decode, f"the result of {call.tool}")
     return types
 

@@ -1,6 +1,8 @@
 """A table of pandas arrives equal, or with a warning."""
 
+import base64
 import datetime as dt
+import zlib
 from collections.abc import Iterator
 from decimal import Decimal
 from typing import Any
@@ -254,6 +256,13 @@ def test_table_under_another_annotation_reads_as_before() -> None:
     assert_equal(frame, VISITS)
     assert array.tolist() == ["day", "count"]
     assert (type(other), other) == (dict, {"90210": 3})
+
+
+@pytest.mark.parametrize("tables", [b"{", b"[[[9], {}]]", b"[[[], {}]]" + b" " * (20 << 20)], ids=len)
+def test_damaged_or_oversized_description_is_ignored(tables: bytes) -> None:
+    metadata = {_table_types.KEY: base64.b64encode(zlib.compress(tables)).decode()}
+    sent = _table_types.attach({"count": {"0": 3}}, metadata, "the result")
+    assert (type(sent), sent) == (dict, {"count": {"0": 3}})
 
 
 def test_warning_names_no_column_of_a_sealed_session() -> None:

@@ -93,15 +93,18 @@ def describe(value: object, decode: Callable[[], Any], is_wanted: Callable[[Any,
 
 def attach(sent: Any, metadata: Mapping[str, str], source: str) -> Any:
     """Give the JSON of each table in a decoded result its `types`, for the reader of a typed call."""
-    if KEY not in metadata or not isinstance(sent, (dict, list)):
+    # The limit also bounds the decompressed size, whatever a worker sends.
+    if KEY not in metadata or len(metadata[KEY]) > BYTES_MAX or not isinstance(sent, (dict, list)):
         return sent
     root = [sent]
-    for path, table in _encoding.decode_json(zlib.decompress(base64.b64decode(metadata[KEY]))):
-        steps: Path = (0, *path)
-        parent, last = at(root, steps[:-1]), steps[-1]
-        key = list(parent)[last] if isinstance(parent, dict) else last
-        parent[key] = TypedMap(parent[key]) if isinstance(parent[key], dict) else TypedList(parent[key])
-        parent[key].types = Described(table, source)
+    # The result is still valid without it.
+    with contextlib.suppress(Exception):
+        for path, table in _encoding.decode_json(zlib.decompress(base64.b64decode(metadata[KEY]))):
+            steps: Path = (0, *path)
+            parent, last = at(root, steps[:-1]), steps[-1]
+            key = list(parent)[last] if isinstance(parent, dict) else last
+            parent[key] = TypedMap(parent[key]) if isinstance(parent[key], dict) else TypedList(parent[key])
+            parent[key].types = Described(table, source)
     return root[0]
 
 

@@ -1,6 +1,8 @@
 """A table of pandas arrives equal, or with a warning."""
 
+import base64
 import datetime as dt
+import zlib
 from collections.abc import Iterator
 from decimal import Decimal
 from typing import Any
@@ -231,6 +233,36 @@ def test_column_that_cannot_be_restored_is_reported(frames: Paths) -> None:
 def test_columns_may_have_the_names_of_the_tight_form(frames: Paths) -> None:
     frame = pd.DataFrame([range(5)], columns=["index", "columns", "data", "index_names", "column_names"])
     assert_equal(frames.send("call", frame).arrived, frame)
+
+
+def test_categories_of_removed_rows_stay_in_the_worker(frames: Paths) -> None:
+    orders = pd.DataFrame({"customer": pd.Categorical(["ada", "bob"])}, pd.CategoricalIndex(["a-1", "b-1"]))
+    trip = frames.send("call", orders[orders.customer == "ada"])
+    assert_equal(
+        trip.arrived, pd.DataFrame({"customer": pd.Categorical(["ada"])}, pd.CategoricalIndex(["a-1"]))
+    )
+    [warning] = trip.warnings
+    assert "column 'customer', the labels" in warning
+
+
+def test_table_under_another_annotation_reads_as_before() -> None:
+    @tool
+    def visits() -> tuple[pd.DataFrame, np.ndarray, Any]:
+        labels: Any = VISITS.columns
+        return VISITS, labels, VISITS["count"]
+
+    with testing.connect([visits]) as client:
+        frame, array, other = client.call(visits).value
+    assert_equal(frame, VISITS)
+    assert array.tolist() == ["day", "count"]
+    assert (type(other), other) == (dict, {"90210": 3})
+
+
+@pytest.mark.parametrize("tables", [b"{", b"[[[9], {}]]", b"[[[], {}]]" + b" " * (20 << 20)], ids=len)
+def test_damaged_or_oversized_description_is_ignored(tables: bytes) -> None:
+    metadata = {_table_types.KEY: base64.b64encode(zlib.compress(tables)).decode()}
+    sent = _table_types.attach({"count": {"0": 3}}, metadata, "the result")
+    assert (type(sent), sent) == (dict, {"count": {"0": 3}})
 
 
 def test_warning_names_no_column_of_a_sealed_session() -> None:

@@ -12,6 +12,7 @@ from snakepit import Client, LocalCluster, LogEvent, Session, ToolError
 from tests.api.client import Api
 from tests.audit import search_tools
 from tests.audit.commands import Cli
+from tests.jobs.nodes import pool_of
 from tests.support.waiting import wait_until
 
 PRINCIPALS = ("ann", "ann/support", "anna", "web", "web/acme", "web/acme/bob", "web/acme2")
@@ -40,7 +41,7 @@ def generate(cluster: LocalCluster, client: Client, choices: random.Random, fold
     client.erase_subject("ann")
     cli.add_user("gone")
     cli.run("user", "rm", "gone")
-    cli.run("pool", "add", "full", "--adapter", search_tools.__name__, "--size", 1, "--set", "journal=full")
+    client.put_pool("full", pool_of(search_tools, 1) | {"journal": "full"})
     wait_until(lambda: any(worker.pool == "full" for worker in client.workers()))
     list(client.stream("words", anybody(), pool="full"))
     client.control_workers("restart", pool="full")

@@ -77,7 +77,7 @@ def test_questions(tmp_path: Path, examples: list[Block]) -> None:
             order = acme.create_session("case-3").submit(
                 "payout", job_name="order-7", account="DE3", amount=300
             )
-            wait_until(lambda: "approved" in order.status().reason)
+            wait_until(lambda: order.status().state == "waiting")
         api = Api.of(cluster).having(authorization=f"Bearer {urlsplit(service).username}")
         api = api.having(x_snakepit_principal="acme", idempotency_key="pay-1001")
         api("PUT variable", {"value": 40}, session="case-3", name="paid")

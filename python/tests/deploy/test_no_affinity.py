@@ -3,12 +3,14 @@
 import pytest
 
 from snakepit import errors
+from tests.api import tools
 from tests.api.client import Api
+from tests.jobs.nodes import pool_of
 from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import wait_until
 
 pytestmark = needs_nodes
-POOL = {"adapter": "tests.api.tools", "size": 1, "slots": 4, "affinity": "none"}
+POOL = pool_of(tools, 1) | {"slots": 4, "affinity": "none"}
 
 
 def test_calls_run_where_they_arrive_and_jobs_run_too():

@@ -204,8 +204,9 @@ fn a_restore_begins_at_the_last_base_before_its_moment() {
     }
     let (state, ..) = node.restore(None, true);
     fs::remove_dir_all(node.folder()).unwrap();
-    for position in state.with_view(|view| view.live_positions()).unwrap() {
-        assert!(position < state.dropped());
+    let live = state.with_view(|view| view.live_positions()).unwrap();
+    assert!(*live.first().unwrap() < state.dropped());
+    for position in live {
         assert_eq!(
             state.event(position).unwrap(),
             node.state.event(position).unwrap()

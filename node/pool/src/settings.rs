@@ -98,7 +98,7 @@ snakepit_machine::text_enum! {
         StrictQueue = "strict_queue",
         /// Always the same worker; calls are rejected while it is busy.
         StrictFailFast = "strict_fail_fast",
-        /// Any worker, preferably on the node that receives the call.
+        /// Any worker, preferably a local one.
         None = "none",
     }
 }

@@ -35,8 +35,19 @@ pub fn job_name(key: &str, principal: &str) -> String {
     stable_hash(&[b"key", principal.as_bytes(), key.as_bytes()])
 }
 
+/// The key in an HTTP header. The standard requires quotes around it, but most clients omit them.
+pub fn unquoted(header: &str) -> &str {
+    let inner = header.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
+    inner.unwrap_or(header)
+}
+
 /// Whether an event belongs to a request that its principal sent with this key, or to the job that has this key.
 pub(crate) fn has_key(event: &Event, key: &str) -> bool {
+    let inner = unquoted(key);
+    has_exact_key(event, key) || (inner != key && !inner.is_empty() && has_exact_key(event, inner))
+}
+
+fn has_exact_key(event: &Event, key: &str) -> bool {
     let (principal, id) = (event.principal.name.as_str(), &event.cause.request_id);
     // The log doesn't say which part of a principal came from a token, from a header, or from the node's Unix user.
     let with_token = principal.split_once('/').unwrap_or((principal, ""));
@@ -117,6 +128,7 @@ mod tests {
             event("web/acme", "", &http("web", "acme")),
         ] {
             assert!(has_key(&found, "k"), "{found:?}");
+            assert!(has_key(&found, "\"k\""), "{found:?}");
             assert!(!has_key(&found, "k2"), "{found:?}");
         }
         assert!(!has_key(&event("ann", "k", "k"), "k"));

@@ -92,6 +92,7 @@ def test_the_table_follows_the_log(
     with connect(endpoints, timeout_s=WAIT_S) as client:
         for name in ("order-1", "order-2", "order-3", "order-4", "other"):
             client.create_session(name)["status"] = "new"
+        client.session("order-2")["status"] = "ne\0w"
         client.session("order-1")["note"] = "not a status"
         client.session("order-3").delete_session()
         del client.session("order-4")["status"]

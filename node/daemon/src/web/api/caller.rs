@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use prost::Message;
-use snakepit_client::idempotency::{HTTP_PREFIX, http_name, stable_hash};
+use snakepit_client::idempotency::{HTTP_PREFIX, http_name, stable_hash, unquoted};
 use snakepit_machine::ID_BYTES_MAX;
 use snakepit_proto::headers;
 
@@ -75,11 +75,7 @@ impl Caller {
         let Some(text) = caller.header(IDEMPOTENCY_KEY_HEADER)? else {
             return Ok(caller);
         };
-        // The standard requires quotes around the key, but most clients omit them.
-        let text = text
-            .strip_prefix('"')
-            .and_then(|text| text.strip_suffix('"'))
-            .unwrap_or(text);
+        let text = unquoted(text);
         check_length(IDEMPOTENCY_KEY_HEADER, text, ID_BYTES_MAX)?;
         if text.is_empty() {
             return Err(Problem::invalid(format!(

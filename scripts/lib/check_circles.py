@@ -24,7 +24,8 @@ LAYERS = {
     """,
     "storage": """
         restore backup base memory loss state_store log_store fold job_changes traits snapshot segment
-        replay head codec lineage identity tree records file_store wal rocks temporary priority sha256 sync error
+        replay head codec lineage identity tree records file_store wal rocks temporary priority
+        sha256 sync error
     """,
 }
 # A path from the root of a crate, such as ("calls", "accept").

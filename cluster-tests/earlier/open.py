@@ -98,7 +98,7 @@ def open_with_own_scripts(recording: Path, name: str) -> int:
         differences = [
             file.name
             for file in expected.iterdir()
-            if file.name not in NOT_COMPARED and lost(read(file), read(answers / file.name))
+            if file.name not in NOT_COMPARED and lost(read_corrected(file), read(answers / file.name))
         ]
         command = [sys.executable, recording / "repeat.py", endpoints, expected]
         repeated = subprocess.run(command, check=False, text=True, encoding="utf-8", stdout=subprocess.PIPE)
@@ -189,6 +189,16 @@ def add_long_lists(variables: Any, exports: Any) -> None:
             if variable["type"] == "list" and variable["value"] is None:
                 exported = {each["name"]: each["value"] for each in exports[session]["variables"]}
                 variable["value"] = exported[variable["name"]]["json"]
+
+
+def read_corrected(file: Path) -> Any:
+    """Correct a wrong answer: `log replay` showed a packed string of digits as a number."""
+    answer = read(file)
+    for event in answer if file.name == "replay.json.gz" else ():
+        if (event["session"], event["event"]) == ("packed", "JobSubmitted"):
+            arguments = event["change"]["values"]["arguments"]
+            arguments["value"] = str(arguments["value"])
+    return answer
 
 
 def read(file: Path) -> Any:

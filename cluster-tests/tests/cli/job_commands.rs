@@ -332,7 +332,8 @@ fn calls_are_listed(node: &Node) {
     let (table, note) = node.say("calls --outcome raised --limit 2");
     assert_eq!(table.matches("ValueError").count(), 2, "{table}");
     assert_has(&note, &["showing "]);
-    assert_eq!(node.say("calls --outcome raised --limit 3").1, "");
+    let (_, note) = node.say("calls --outcome raised --limit 3 --since 1d");
+    assert_eq!(note, "");
     assert_eq!(node.json("calls --tool needs -s demo"), json!([]));
     assert_eq!(node.json("calls --since 2999-01-01"), json!([]));
 

@@ -61,7 +61,11 @@ def backlog(operator: Operator, query: str, token: str) -> float:  # noqa: F811
     """What the guide's query gives for these tests' tools."""
     [(name, states)] = re.findall(r'(\w+){tool=~".*", state=~"(.*)"}', query)
     address = operator.run("kubectl get pod snakepit-1 -o jsonpath={.status.podIP}")
-    metrics = operator.run(f"curl -fsS -H 'Authorization: Bearer {token}' {address}:7201/metrics")
+    server = operator.run("snakepit cluster certificate 2>&1 > root.pem").split()[-1]
+    metrics = operator.run(
+        f"curl -fsS --noproxy '*' --cacert root.pem --resolve {server}:7201:{address}"
+        f" -H 'Authorization: Bearer {token}' https://{server}:7201/metrics"
+    )
     series = re.findall(rf'(?m)^{name}{{.*state="(?:{states})".*}} (\S+)', metrics)
     return sum(map(float, series))
 

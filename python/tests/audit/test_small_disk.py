@@ -28,7 +28,9 @@ def test_no_audit_fills_the_disk(small_disk: Path, tmp_path: Path, monkeypatch: 
         cli = Cli(cluster.endpoints[0])
         for number in range(75):
             client.create_session(f"s{number}")["data"] = os.urandom(1_000_000)
-        cli.run("log", "export", "--form", "parquet", "--out", tmp_path / "table")
+            # A debug build exports slowly, and this already needs over half of the disk.
+            if number == 26:
+                cli.run("log", "export", "--form", "parquet", "--out", tmp_path / "table")
 
         monkeypatch.setenv("TMPDIR", str(small_disk))
         note = cli.run("log", "verify").stderr

@@ -68,7 +68,7 @@ def test_nothing_is_loaded_from_other_hosts(site: Path) -> None:
 
 
 def test_links_to_source_files_show_their_text(site: Path) -> None:
-    assert 'href="../../packaging/Containerfile.txt"' in (site / "docs/start/install.html").read_text()
+    assert 'href="../../packaging/Containerfile.txt"' in (site / "docs/operations/remote.html").read_text()
     assert (site / "packaging/Containerfile.txt").read_text() == (
         ROOT / "packaging/Containerfile"
     ).read_text()

@@ -260,6 +260,29 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_only_disk_can_be_verified_and_restored() {
+    let mut cluster = Cluster::prepare(Spec::nodes(1).set("limits.disk_reserve_bytes", 0));
+    let Some(disk) = SmallDisk::mount(cluster.node(1).data(), 1_024 * MIB) else {
+        return skip("only root can mount a small filesystem");
+    };
+    cluster.restart(&[1]).await;
+    cluster.session("s").await;
+    cluster.kill(&[1]);
+    let data = disk.0.to_str().unwrap();
+    let remount = Command::new("mount")
+        .args(["-o", "remount,ro", data])
+        .status();
+    assert!(remount.unwrap().success());
+
+    cluster.succeed(&["log", "verify", "--dir", data]);
+    let mut restored = Cluster::prepare(Spec::nodes(1));
+    let settings = restored.node(1).settings();
+    cluster.succeed(&["restore", data, "--config", settings.to_str().unwrap()]);
+    restored.restart(&[1]).await;
+    assert_eq!(restored.status(1).await.sessions, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archiving_on_a_really_full_disk_does_not_stop_the_node() {
     let reserve = 200 * MIB;
     let spec = Spec::nodes(1).set("limits.disk_reserve_bytes", reserve);

@@ -96,7 +96,7 @@ pub enum IdentityError {
     #[error(
         "{dir} cannot rejoin its cluster, because {reason}; hint: keep this directory, which may have their only copy, \
          and choose one history: to keep these writes and drop what the other nodes have accepted since, stop all nodes \
-         and restore from this directory alone, with `snakepit restore {dir}` or `snakepit cluster up --from {dir} --dir \
+         and restore from this directory alone, with `snakepit restore {dir} --config FILE` or `snakepit cluster up --from {dir} --dir \
          NEW`; to give them up, run `snakepit cluster replace {node}`"
     )]
     Diverged {

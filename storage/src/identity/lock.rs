@@ -32,6 +32,11 @@ impl DataLock {
             .truncate(false)
             .write(true)
             .open(&path)
+            // A restore must be able to read a failing disk, or a mounted snapshot.
+            .or_else(|error| match error.kind() {
+                io::ErrorKind::ReadOnlyFilesystem => File::open(&path).or(Err(error)),
+                _ => Err(error),
+            })
             .map_err(file_error("open", &path))
             .map_err(|source| match source.kind() {
                 io::ErrorKind::PermissionDenied => IdentityError::NotOwn {

@@ -80,7 +80,7 @@ impl DataDir {
     }
 
     /// The file that lets the next start accept a loss.
-    pub(crate) fn reinstated(&self) -> PathBuf {
+    pub fn reinstated(&self) -> PathBuf {
         self.root.join("raft.reinstated")
     }
 
@@ -221,9 +221,13 @@ impl Identity {
         Self::retire(dir, &format!("{DIVERGED} ({conflict})"))
     }
 
+    pub(crate) fn is_diverged(&self) -> bool {
+        self.retired.starts_with(DIVERGED)
+    }
+
     /// Fails after [`Self::retire_diverged`].
     pub(crate) fn check_not_diverged(&self, dir: &Path) -> Result<(), IdentityError> {
-        match self.retired.starts_with(DIVERGED) {
+        match self.is_diverged() {
             true => Err(IdentityError::Diverged {
                 dir: dir.display().to_string(),
                 node: self.node_id,
@@ -359,6 +363,7 @@ pub(crate) fn make_private(path: &Path) -> io::Result<()> {
     }
     match fs::set_permissions(path, fs::Permissions::from_mode(0o700)) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => return Ok(()),
         result => {
             result.map_err(file_error("change the permissions of", path))?;
             tracing::warn!(path = %path.display(), "other users had access to the data directory; only its owner has access now");

@@ -17,6 +17,8 @@ pub(super) struct Commits<'a> {
     pub last: Option<EntryId>,
     applied: Option<EntryId>,
     events: u64,
+    /// Whether the node has stopped because its cluster had lost its last commit.
+    is_diverged: bool,
 }
 
 impl<'a> Commits<'a> {
@@ -25,6 +27,7 @@ impl<'a> Commits<'a> {
         log: Option<&'a StoppedLog>,
         applied: Option<EntryId>,
         events: u64,
+        is_diverged: bool,
     ) -> Self {
         Self {
             dir,
@@ -32,6 +35,7 @@ impl<'a> Commits<'a> {
             last: log.and_then(StoppedLog::committed).max(applied),
             applied,
             events,
+            is_diverged,
         }
     }
 
@@ -55,6 +59,13 @@ impl<'a> Commits<'a> {
         let (own, theirs) = (self.last?, other.last?);
         if self.excludes(own, theirs) {
             return Some(format!("one has committed {theirs}, the other {own}"));
+        }
+        // A purge removes that evidence, but what the other node found when it stopped still holds.
+        let has_theirs = || self.log.and_then(|log| log.entry_near(theirs.index)) == Some(theirs);
+        if other.is_diverged && !self.is_diverged && own > theirs && !has_theirs() {
+            return Some(format!(
+                "one has stopped because the cluster had lost {theirs}"
+            ));
         }
         let (events, more) = (self.events, other.events);
         (self.applied > other.applied && events < more)

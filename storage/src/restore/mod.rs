@@ -148,6 +148,7 @@ pub fn restore(
     check_version(node, needed, "a restored cluster")?;
     if let RestoreSource::Nodes(nodes) = source {
         nodes.check_commits()?;
+        nodes.check_target(&node.dir)?;
     }
     let _lock = DataLock::acquire(&node.dir)?;
     let mut damage = Damage::default();

@@ -96,7 +96,8 @@ impl StoppedNode {
 
     fn commits(&self) -> Commits<'_> {
         let (log, applied) = (self.log.as_ref().ok(), self.summary.applied.last);
-        Commits::new(&self.dir, log, applied, self.summary.chain.position)
+        let (events, is_diverged) = (self.summary.chain.position, self.identity.is_diverged());
+        Commits::new(&self.dir, log, applied, events, is_diverged)
     }
 
     /// The log; `None` if it is lost.
@@ -280,6 +281,23 @@ impl StoppedNodes {
     /// `InvalidInput`, with the choices, if it can't.
     pub fn check_commits(&self) -> io::Result<()> {
         conflicts::check(&Vec::from_iter(self.nodes.iter().map(StoppedNode::commits)))
+    }
+
+    /// Check that a restore doesn't write to one of these directories.
+    pub(super) fn check_target(&self, target: &Path) -> io::Result<()> {
+        let real = |dir: &Path| dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+        if self
+            .nodes
+            .iter()
+            .any(|node| real(&node.dir) == real(target))
+        {
+            return Err(invalid_input(format_args!(
+                "{} is both a source and the restored node's data directory; hint: rename it, and pass its new path as \
+                 the source",
+                target.display()
+            )));
+        }
+        Ok(())
     }
 
     /// The nodes whose logs may continue the commits of all nodes, the latest first. The others end with entries that were

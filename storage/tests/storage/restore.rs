@@ -202,6 +202,46 @@ fn conflicting_commits_are_not_restored_together() {
     }
 }
 
+#[test]
+fn a_conflict_is_remembered_after_the_others_have_purged_the_evidence() {
+    let old = killed_nodes(history(), [3, 3, 3]);
+    let log = LogStore::open(old[0].path()).unwrap();
+    log.save_committed(Some(id(1, 4))).unwrap();
+    drop(log);
+    Identity::retire_diverged(old[0].path(), "a conflict").unwrap();
+
+    let log = LogStore::open(old[1].path()).unwrap();
+    log.save_committed(Some(id(1, 5))).unwrap();
+    drop(log);
+    let dir = tempfile::tempdir().unwrap();
+    let same_history = restore_all(&open(&old[..2]), dir.path(), Default::default());
+    assert_eq!(same_history.sessions, 3);
+
+    continue_differently(old[2].path(), 9, true);
+    let blanks = (3..=9).map(|index| ApplyEntry {
+        id: id(2, index),
+        payload: EntryPayload::Blank,
+    });
+    let state = StateStore::open(old[2].path()).unwrap();
+    state.apply(blanks.collect()).unwrap();
+    let log = LogStore::open(old[2].path()).unwrap();
+    wait(|flushed| log.purge(id(2, 8), flushed));
+    drop((state, log));
+    let dir = tempfile::tempdir().unwrap();
+    let node = first_node(dir.path());
+    let result = restore(&open(&old), &node, Default::default(), &mut |_, _| Ok(()));
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains("the cluster had lost"), "{error}");
+}
+
+#[test]
+fn a_source_is_no_target() {
+    let old = killed_nodes(history(), [3, 3, 3]);
+    let node = first_node(&old[1].path().join("."));
+    let result = restore(&open(&old), &node, Default::default(), &mut |_, _| Ok(()));
+    assert!(result.unwrap_err().to_string().contains("hint: rename it"));
+}
+
 /// A deposed leader's log can end in a later term than an entry that its successor has committed.
 #[test]
 fn uncommitted_entries_of_a_later_term_do_not_replace_commits() {

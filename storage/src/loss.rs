@@ -108,7 +108,7 @@ pub fn check(dir: &Path) -> io::Result<()> {
     let message = format!(
         "the Raft log in {} has lost synced writes, so node {node} must not vote or serve: {loss}; hint: put the files back \
          if you still have them; otherwise, while a quorum of the other nodes is intact, run `snakepit cluster replace \
-         {node}`; without one, stop all nodes, and pass all their data directories to `snakepit restore`, or a local \
+         {node}`; without one, stop all nodes, and pass all their data directories to `snakepit restore --config FILE`, or a local \
          cluster's directory to `snakepit cluster up --dir NEW --from`; don't start an earlier release, which would hide \
          the loss",
         log.display()
@@ -127,6 +127,9 @@ pub fn check_before_start(dir: &Path) -> io::Result<()> {
     if let Some(identity) = Identity::read(dir)?.filter(|_| marker.exists()) {
         identity.check_not_diverged(dir)?;
         accept_loss(&data, identity.node_id)?;
+        tracing::warn!(
+            "after `snakepit cluster reinstate`, this node continues without the writes that its Raft log has lost"
+        );
         fs::remove_file(&marker).map_err(file_error("delete", &marker))?;
         sync_parent(&marker)?;
     }

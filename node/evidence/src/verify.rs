@@ -198,7 +198,7 @@ async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
 pub fn diverged_node(node: u64) -> Error {
     failed!("node {node} is out of service, because it has committed writes that the other nodes have lost").hint(format!(
         "keep its data directory; to keep these writes and drop what the others have accepted since, stop all nodes and \
-         run `snakepit restore` with that directory alone; to give them up, run `snakepit cluster replace {node}`"
+         run `snakepit restore --config FILE` with that directory alone; to give them up, run `snakepit cluster replace {node}`"
     ))
 }
 

@@ -22,6 +22,7 @@ mod lists;
 pub(crate) mod past;
 mod pins;
 mod positions;
+mod recovery;
 mod rows;
 mod scrub;
 mod snapshots;
@@ -60,7 +61,7 @@ pub use self::view::StateView;
 pub use crate::codec::RowBytes;
 use crate::codec::RowsDigest;
 pub use crate::codec::keys::job_index::{JobGroup, JobTime};
-use crate::error::{damaged, rows_error};
+use crate::error::rows_error;
 use crate::head::{Head, StateSummary};
 use crate::identity::{DataDir, DataLock};
 use crate::job_changes::{JobEnds, ListenerSlot};
@@ -72,7 +73,7 @@ use crate::snapshot::{OtherSnapshots, SnapshotFolder, SnapshotManifest};
 use crate::sync::{lock, read};
 pub use crate::temporary::free_bytes;
 use crate::traits::{JobListener, StateStorage};
-use crate::{fold, rocks, wal};
+use crate::{fold, rocks};
 
 /// The state of one node. Clones share the same state.
 #[derive(Clone)]
@@ -128,17 +129,8 @@ impl StateStore {
         let folder = SnapshotFolder::open(&data.snapshots(), generation.snapshot.as_deref())?;
         let segments = Arc::new(SegmentFolder::open(&data.archive())?);
         let path = generation.path(&data.state());
-        // RocksDB could continue after a gap in the WALs. The Raft log has all entries from there on.
-        if wal::has_manifest(&path)? {
-            wal::IntactPrefix::read(&path)?.drop_the_rest()?;
-        } else if path.join("CURRENT").exists() || !wal::files(&path)?.is_empty() {
-            // RocksDB would start a new instance, and delete the tables.
-            let path = path.display();
-            return Err(damaged(format_args!(
-                "the state in {path} lacks its file CURRENT or its MANIFEST"
-            )));
-        }
-        let db = StateDb::open_with_cache(&path, segments, cache_bytes)?;
+        let db = recovery::open(&path, segments, cache_bytes)
+            .map_err(|error| recovery::with_remedy(error, &data))?;
         if let Err(error) = archive::delete_leftovers(&db) {
             // A damaged row must not prevent the start, because only a running node can heal.
             tracing::warn!(%error, "unfinished segments cannot be deleted");

@@ -253,7 +253,20 @@ async fn a_single_node_can_accept_the_loss() {
         warnings.contains("can now elect a leader that lacks"),
         "{warnings}"
     );
+    let marker = data.join("raft.reinstated");
+    assert!(warnings.contains(text(&marker)), "{warnings}");
+    fs::remove_file(marker).unwrap();
+    cluster.node(1).start();
+    assert_eq!(cluster.node(1).join().code(), Some(1));
+
+    cluster.succeed(&["cluster", "reinstate", text(&data)]);
     cluster.restart(&[1]).await;
+    assert!(
+        cluster
+            .node(1)
+            .log()
+            .contains("continues without the writes")
+    );
     assert_eq!(get(&cluster.client()).await, 4);
     set(&cluster.client(), 5).await;
     cluster.verify().await;
@@ -271,6 +284,7 @@ async fn the_runbook_for_other_files_works() {
         cluster.node(1).start();
         assert_eq!(cluster.node(1).join().code(), Some(1));
     }
+    assert!(cluster.node(1).log().contains("aside and start the node"));
     let error = restore(&data_dirs(&cluster)).await.err().unwrap();
     assert!(error.contains("aside and start that node"), "{error}");
     fs::rename(data.join("state"), data.join("state.damaged")).unwrap();
@@ -284,6 +298,8 @@ async fn the_runbook_for_other_files_works() {
         is_reported.then_some(()).ok_or(String::new())
     })
     .await;
+    let (doctor, _) = cluster.run(&["doctor"]);
+    assert!(!doctor.status.success() && printed(&doctor).contains("won't start again"));
     fs::rename(&moved, &current).unwrap();
 
     cluster.kill(&[1]);

@@ -247,6 +247,15 @@ impl Bench {
                 }
                 Err(error) => panic!("{error}"),
             }
+        } else if refusal.contains("aside and start the node") {
+            for id in &all {
+                let data = self.cluster.node(*id).data();
+                copy(&data, &self.copy_of("refused", *id));
+                fs::rename(data.join("state"), data.join("state.damaged")).unwrap();
+            }
+            assert_eq!(self.start(&all).await, [""; 0]);
+            self.assert_complete().await;
+            self.load("refused", &all);
         } else {
             assert!(refusal.contains("restore a backup"), "{refusal}");
         }

@@ -1,4 +1,4 @@
-//! Reports nodes that don't run because acknowledged writes were lost.
+//! Reports nodes that don't run, or won't start again, because files or acknowledged writes were lost.
 
 use std::collections::BTreeSet;
 
@@ -22,8 +22,16 @@ pub(super) fn of_stopped_nodes(layout: &Layout, record: Option<&Record>) -> Vec<
     checks.checks
 }
 
-/// Report the members with commits that the leader lacks.
+/// Report the members whose files were deleted, and those with commits that the leader lacks.
 pub(super) fn check(checks: &mut Checks, live: &[&StatusResponse]) {
+    for status in live.iter().filter(|status| status.lacks_files) {
+        let node = status.node_id;
+        checks.fail(
+            "lost files",
+            format!("files in the data directory of node {node} were deleted, so it won't start again"),
+            "before you stop it, run `snakepit backup DIR`; then exclude the directory from cleanup, and replace the node",
+        );
+    }
     let diverged = live.iter().flat_map(|status| &status.diverged_nodes);
     for node in BTreeSet::from_iter(diverged) {
         let error = diverged_node(*node);

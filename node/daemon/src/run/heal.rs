@@ -24,7 +24,9 @@ const FIRST_REPORT_DELAY: Duration = Duration::from_secs(10);
 /// How often to repeat that error.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// What an operator can do if no other node sends a snapshot.
-const HINT: &str = "start all other nodes; if their data is lost or damaged too, restore a data directory from a copy";
+const HINT: &str = "start all other nodes, and keep this data directory; if they lack its commits or events, either keep \
+     those with `snakepit restore --config FILE` from this directory alone, or give them up with `snakepit cluster replace`; if their \
+     data is lost or damaged too, restore a backup";
 
 /// How a node continues after [`heal`].
 #[derive(Clone, Debug, PartialEq, Eq)]

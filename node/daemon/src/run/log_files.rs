@@ -1,21 +1,22 @@
 //! Saves the Raft log's writes that only memory and the WAL have: when the WAL is deleted or truncated, and at shutdown.
 
-use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use snakepit_storage::LogStore;
 use snakepit_storage::identity::DataDir;
 
 use crate::replica::disk_space::DISK_CHECK_INTERVAL;
+use crate::services::Node;
 use crate::tasks;
 
 /// How long a stopping node waits for the flush. If that takes longer, the WAL still has the writes.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Checks the WAL periodically, and replaces a damaged one. Returns an error when the node must stop.
-pub(super) async fn watch_wal(log: Arc<LogStore>, dir: &Path) -> anyhow::Error {
-    let mut has_reported = false;
+pub(super) async fn watch_wal(log: Arc<LogStore>, node: &Node) -> anyhow::Error {
+    let dir = &node.replica.settings.node.data_dir;
     loop {
         tokio::time::sleep(DISK_CHECK_INTERVAL).await;
         let (log, current) = (log.clone(), DataDir::new(dir).raft().join("CURRENT"));
@@ -23,10 +24,10 @@ pub(super) async fn watch_wal(log: Arc<LogStore>, dir: &Path) -> anyhow::Error {
         let check =
             move || replace_damaged_wal(&log).map(|()| matches!(current.try_exists(), Ok(false)));
         match tasks::spawn_blocking(check).await {
-            Ok(Ok(true)) if !std::mem::replace(&mut has_reported, true) => tracing::error!(
-                "files of the data directory were deleted, so this node won't start again; hint: before you stop it, run `snakepit backup create`, and exclude the directory from cleanup"
+            Ok(Ok(true)) if !node.lacks_files.swap(true, Ordering::Relaxed) => tracing::error!(
+                "files of the data directory were deleted, so this node won't start again; hint: before you stop it, run `snakepit backup DIR`, and exclude the directory from cleanup"
             ),
-            Ok(Ok(_)) => {}
+            Ok(Ok(lacks_files)) => node.lacks_files.store(lacks_files, Ordering::Relaxed),
             Ok(Err(error)) => return error,
             Err(error) => return error.into(),
         }

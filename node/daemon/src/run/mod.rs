@@ -251,7 +251,7 @@ pub async fn run(
             result = wait_for_dismissal(&node, ignored_rank, dismissal) => result,
             id = guard.given_id() => adopt_assigned_id(&node, id, configured_id),
             reason = node.replica.until_disk_is_full() => Err(reason),
-            error = log_files::watch_wal(stores.log.clone(), &node.replica.settings.node.data_dir) => Err(error),
+            error = log_files::watch_wal(stores.log.clone(), &node) => Err(error),
             conflict = node.replica.group.diverged() => Err(retire_diverged(&node.replica.settings, &conflict)),
             reason = guard.outdated() => Err(retire(&node.replica.settings, &reason)),
             result = wait_for_removal(&node) => result,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use prost::Message as _;
@@ -145,6 +146,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         unready_reason: replica.unready_reason(&status).unwrap_or_default(),
         unreachable_nodes: node.peers.unreachable(),
         diverged_nodes: replica.group.diverged_members(),
+        lacks_files: node.lacks_files.load(Ordering::Relaxed),
         jobs_paused: pauses.all,
         jobs_paused_nodes: pauses.nodes.into_iter().collect(),
         stop_grace_ms: node.pools.stop_grace().as_millis() as u64,

@@ -64,6 +64,8 @@ pub struct Node {
     pub(crate) backups: Arc<BackupReports>,
     pub(crate) uploads: Arc<Uploads>,
     pub(crate) history_pruner: Arc<HistoryPruner>,
+    /// Whether files that the next start needs have been deleted.
+    pub(crate) lacks_files: AtomicBool,
     pub(crate) pools: Pools,
     pub(crate) peers: Peers,
     pub(crate) catalog: Arc<Catalog>,
@@ -117,6 +119,7 @@ impl Node {
             capacity: Arc::new(Capacity::new(replica.clone())),
             uploads: Arc::new(Uploads::new(replica.clone(), backups.clone())),
             backups,
+            lacks_files: AtomicBool::new(false),
             history_pruner: Arc::new(HistoryPruner::new(replica.clone())),
             replica,
             started: Instant::now(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 use snakepit_admin::change::{subject, votes};
 use snakepit_client::Endpoint;
-use snakepit_storage::identity::DataLock;
+use snakepit_storage::identity::{DataDir, DataLock};
 use snakepit_storage::{Identity, loss};
 
 use crate::input::duration;
@@ -117,8 +117,10 @@ pub(super) fn reinstate(context: &Context, args: &Reinstate) -> Result {
     };
     let _lock = DataLock::acquire(&args.data_dir).map_err(Error::failed)?;
     if let Some(loss) = loss::reinstate(&args.data_dir, &identity).map_err(Error::failed)? {
+        let marker = DataDir::new(&args.data_dir).reinstated();
+        let marker = marker.display();
         note!(
-            "warning: the Raft log has lost synced writes, and the node will continue without them: {loss}\nwarning: its vote can now elect a leader that lacks acknowledged writes, and nodes that still have them will stop\nhint: if the cluster has other nodes, don't start this one; replace it, or restore from all data directories"
+            "warning: the Raft log has lost synced writes, and the node will continue without them: {loss}\nwarning: its vote can now elect a leader that lacks acknowledged writes, and nodes that still have them will stop\nhint: if the cluster has other nodes, undo this by deleting {marker} before the node starts; then replace it, or restore from all data directories"
         );
     }
     if identity.replaced_by > 0 {

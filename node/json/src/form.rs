@@ -71,6 +71,11 @@ impl Form {
             let mut values = Vec::new();
             for (index, field) in fields.iter().enumerate() {
                 let parameter = if is_list { whole.item(index) } else { whole };
+                if is_list && field.is_opaque_table(whole, parameter) {
+                    return Err(FormError::Mismatch(format!(
+                        "{name:.100} must be one field of JSON; only a parameter of bytes takes other files, such as CSV or Parquet"
+                    )));
+                }
                 let is_bytes = field.is_bytes(parameter);
                 bytes += match (is_bytes, is_list) {
                     (true, false) => field.content.len(),
@@ -133,7 +138,19 @@ impl Field {
         self.kind == Kind::Text
             && self.content.is_empty()
             && !parameter.is_untyped()
-            && (parameter.takes_bytes() || !parameter.accepts("\"\""))
+            && (parameter.takes_bytes() || parameter.accepts("null") || !parameter.accepts("\"\""))
+    }
+
+    /// Tables and arrays are lists of untyped items. As one such item, a whole document would silently become a single cell.
+    fn is_opaque_table(&self, list: Parameter<'_>, item: Parameter<'_>) -> bool {
+        let is_document = self.kind == Kind::File || list.takes(JsonType::Object);
+        is_document && item.is_untyped() && !list.is_untyped()
+    }
+
+    /// The content, if it is JSON. Editors on Windows begin files with a byte order mark.
+    fn json(&self) -> Option<Text<'_>> {
+        let content = self.content.strip_prefix("\u{feff}".as_bytes());
+        Text::parse(content.unwrap_or(&self.content)).ok()
     }
 
     fn is_bytes(&self, parameter: Parameter<'_>) -> bool {
@@ -142,9 +159,11 @@ impl Field {
 
     /// Whether the only field with its name is the item of a list, rather than the whole argument.
     fn is_item(&self, parameter: Parameter<'_>) -> bool {
-        let is_whole = || Text::parse(&self.content).is_ok_and(|json| parameter.takes(json.kind()));
-        // A file that can be an item is one, whatever it contains.
-        let is_document = || self.kind == Kind::File && parameter.item(0).takes(JsonType::String);
+        let is_whole = || self.json().is_some_and(|json| parameter.takes(json.kind()));
+        // In a list of bytes or strings, a file is an item, whatever it contains.
+        let item = parameter.item(0);
+        let is_document =
+            || self.kind == Kind::File && item.takes(JsonType::String) && !item.is_untyped();
         parameter.takes(JsonType::Array)
             && !parameter.takes(JsonType::String)
             && (is_document() || !is_whole())
@@ -154,7 +173,7 @@ impl Field {
     fn to_json(&self, parameter: Parameter<'_>) -> Result<String, &'static str> {
         let text = std::str::from_utf8(&self.content);
         let text = text.map_err(|_| "is not UTF-8 text, and its parameter does not take bytes")?;
-        let parsed = Text::parse(text.as_bytes()).ok();
+        let parsed = self.json();
         if self.kind == Kind::Json {
             let json = parsed.ok_or("is declared as JSON, but is not valid")?;
             return Ok(json.as_str().to_owned());
@@ -169,10 +188,22 @@ impl Field {
             "False" | "off" | "0" => Some("false"),
             _ => None,
         };
+        // People type numbers that JSON doesn't allow, such as `007` and `.5`.
+        let number = match (text.parse::<i128>(), text.parse::<f64>()) {
+            (Ok(whole), _) => Some(whole.to_string()),
+            (_, Ok(number)) if number.is_finite() => Some(format!("{number:?}")),
+            _ => None,
+        };
         let is_wanted =
             |json: &Text<'_>| json.kind() != JsonType::String && parameter.takes(json.kind());
-        let json = parsed.filter(is_wanted);
-        let json = json.or(boolean.map(Text::trusted).filter(is_wanted));
+        let others = [boolean, number.as_deref()].map(|it| it.map(Text::trusted));
+        let json = parsed
+            .into_iter()
+            .chain(others.into_iter().flatten())
+            .find(is_wanted);
+        if parsed.is_none() && json.is_none() && parameter.takes(JsonType::Object) {
+            return Err("is not valid JSON");
+        }
         Ok(json.map_or(string, |json| json.as_str().to_owned()))
     }
 }

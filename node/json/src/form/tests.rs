@@ -35,6 +35,8 @@ fn request(schema: &str, kind: Kind, contents: &[&[u8]]) -> Result<ExecuteToolRe
 #[test]
 fn fields_get_the_types_of_the_schema() {
     let integers = r#"{"anyOf":[{"type":"array","items":{"type":"integer"}},{"type":"null"}]}"#;
+    let (array, table) = (r#"{"type":"array"}"#, r#"{"type":["object","array"]}"#);
+    let no_json = "x must be one field of JSON; only a parameter of bytes takes other files, such as CSV or Parquet";
     #[rustfmt::skip]
     let cases = [
         (r#"{"type":"string"}"#, Kind::Text, "007", r#""007""#),
@@ -44,6 +46,18 @@ fn fields_get_the_types_of_the_schema() {
         (r#"{"type":"integer"}"#, Kind::Text, "", ""),
         (r#"{"type":"integer"}"#, Kind::Text, r#"1,"y":2"#, "x must have the type integer"),
         (r#"{"type":"integer"}"#, Kind::Text, "1|2", "x must have the type integer"),
+        (r#"{"type":"integer"}"#, Kind::Text, "007", "7"),
+        (r#"{"type":"number"}"#, Kind::Text, ".5", "0.5"),
+        (r#"{"type":"number"}"#, Kind::Text, "nan", "x must have the type number"),
+        (r#"{"type":["string","null"],"format":"date"}"#, Kind::Text, "", ""),
+        (r#"{"type":"object"}"#, Kind::Text, "{'k': 2}", "x is not valid JSON"),
+        (r#"{"type":"object"}"#, Kind::File, "\u{feff}{}", "{}"),
+        (table, Kind::File, r#"[{"a":1}]"#, r#"[{"a":1}]"#),
+        (table, Kind::File, "a,b\n1,2", no_json),
+        (table, Kind::Text, "a,b\n1,2", no_json),
+        (array, Kind::File, "[1]", "[1]"),
+        (array, Kind::File, "a|b", no_json),
+        (array, Kind::Text, "a", r#"["a"]"#),
         (r#"{"type":"boolean"}"#, Kind::Text, "True", "true"),
         (r#"{"type":"boolean"}"#, Kind::Text, "0", "false"),
         (r#"{"anyOf":[{"const":"auto"},{"type":"number"}]}"#, Kind::Text, "0.50", "0.50"),
@@ -88,7 +102,7 @@ fn fields_get_the_types_of_the_schema() {
 fn the_limit_applies_to_the_converted_arguments() {
     let content: &[u8] = &[0; BYTES_MAX];
     assert!(request(BYTES, Kind::File, &[content]).is_ok());
-    for schema in [r#"{"type":"array"}"#, r#"{"type":"string"}"#] {
+    for schema in [r#"{"type":"array","items":BYTES}"#, r#"{"type":"string"}"#] {
         assert_eq!(
             request(schema, Kind::File, &[content]),
             Err(FormError::TooLarge)

@@ -201,7 +201,7 @@ fn parse_object(body: &[u8]) -> Result<Text<'_>> {
         "is a multipart form; hint: send JSON; only calls, streams and submits take forms"
             .to_owned()
     } else if std::str::from_utf8(body).is_err() || body.iter().take(2).any(|byte| *byte == 0) {
-        "is not UTF-8; hint: send JSON in UTF-8, without compression".to_owned()
+        "is not UTF-8; hint: send JSON in UTF-8, without compression, or a tool's files in a multipart form".to_owned()
     } else if max_depth(body) > DEPTH_MAX {
         format!("is nested more than {DEPTH_MAX} levels deep; hint: flatten it")
     } else {
@@ -224,7 +224,9 @@ fn syntax_hint(body: &[u8], error: &serde_json::Error) -> &'static str {
     let (before, rest) = body.split_at(offset.min(body.len()));
     let continues_with =
         |words: &[&str]| words.iter().any(|word| rest.starts_with(word.as_bytes()));
-    if error.is_eof() {
+    if body.first().is_some_and(u8::is_ascii_alphabetic) && body.contains(&b'=') {
+        "URL-encoded forms aren't accepted; send JSON, or a tool's arguments in a multipart form"
+    } else if error.is_eof() {
         "the body ends too early, so check its brackets and quotes"
     } else if continues_with(&["NaN", "Infinity"]) {
         "JSON has no NaN or Infinity; send null, or for a variable a string with \"type\": \"float\""
@@ -312,6 +314,7 @@ mod tests {
             (r#"{"a": None}"#, "null"),
             (r#"{"a": "b}"#, "too early"),
             ("{'a': 1}", "double quotes"),
+            ("note=x", "URL-encoded"),
         ] {
             let problem = serde_json::to_value(parse_object(body.as_bytes()).unwrap_err()).unwrap();
             assert!(problem["hint"].to_string().contains(hint), "{problem}");

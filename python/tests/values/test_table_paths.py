@@ -230,6 +230,20 @@ def test_column_that_cannot_be_restored_is_reported(frames: Paths) -> None:
     assert "the result of give changes its values or dtypes as JSON: column 'tags';" in warning
 
 
+def test_custom_frequency_is_reported(frames: Paths) -> None:
+    workdays = pd.offsets.CustomBusinessDay(holidays=["2026-01-02"])
+    days = pd.date_range("2026-01-01", periods=3, freq=workdays)
+    [warning] = frames.send("call", pd.DataFrame({"x": [1, 2, 3]}, days)).warnings
+    assert "the labels" in warning
+
+
+def test_argument_with_arrow_decimals_is_reported(frames: Paths) -> None:
+    prices = pa.table({"price": [Decimal("1.10")]}).to_pandas(types_mapper=pd.ArrowDtype)
+    trip = frames.send("argument", prices)
+    assert trip.arrived["price"].tolist() == ["1.10"]
+    assert "column 'price'" in trip.warnings[0]
+
+
 def test_columns_may_have_the_names_of_the_tight_form(frames: Paths) -> None:
     frame = pd.DataFrame([range(5)], columns=["index", "columns", "data", "index_names", "column_names"])
     assert_equal(frames.send("call", frame).arrived, frame)

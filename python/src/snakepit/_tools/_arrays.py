@@ -296,7 +296,8 @@ def _typed(column: Any, column_type: Any) -> Any:
     """A column of objects with its original type. It stays unchanged if a value would be lost."""
     try:
         typed = _converted(column, column_type)
-    except (TypeError, ValueError, OverflowError):
+    # pandas can't parse the names of Arrow types with parameters, such as decimals.
+    except (TypeError, ValueError, OverflowError, NotImplementedError):
         return column
     is_lost = typed.isna() & ~column.isna() & (column != "NaT")
     return column if is_lost.any() else typed

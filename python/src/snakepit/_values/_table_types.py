@@ -130,9 +130,11 @@ def restore(sent: Any, table: Description) -> tuple[Any, list[int | None]]:
         restored = pandas.MultiIndex.from_arrays(levels) if described["is_multi"] else levels[0]
         restored.names = column(described["names"]["cells"], described["names"]).tolist()
         if described["freq"]:
-            # Its name is not enough for a custom frequency.
-            with contextlib.suppress(ValueError):
+            try:
                 restored.freq = described["freq"]
+            except ValueError:
+                # Its name is not enough for a custom frequency.
+                changed.append(None)
         return restored
 
     rows, labels, cells = _parts(sent, table)

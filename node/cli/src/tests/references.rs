@@ -23,7 +23,7 @@ type Examples = BTreeMap<String, Vec<&'static str>>;
 type Described = Vec<(String, Vec<String>)>;
 
 /// A command that shares this many options with an earlier one, such as its filters, refers to that one.
-const SHARED_OPTIONS_MIN: usize = 7;
+const SHARED_OPTIONS_MIN: usize = 3;
 
 #[test]
 fn commands() {
@@ -54,7 +54,7 @@ fn page() -> String {
     let mut root = Cli::command();
     root.build();
     let mut page = format!("{INTRODUCTION}\n| Command | Purpose |\n|---|---|\n");
-    page += &index(&root, "snakepit");
+    page.extend(visible(&root).map(index_row));
     page += "\n## Global options\n\nEvery command accepts these options, before or after the command name.\n\n";
     page.extend(root.get_arguments().map(item));
     let examples = examples();
@@ -69,15 +69,14 @@ fn visible(command: &Command) -> impl Iterator<Item = &Command> {
     command.get_subcommands().filter(|verb| !verb.is_hide_set())
 }
 
-/// The rows of a table of the commands below this one.
-fn index(command: &Command, path: &str) -> String {
-    let rows = visible(command).map(|verb| {
-        let path = format!("{path} {}", verb.get_name());
-        let about = escaped(&verb.get_about().expect(&path).to_string());
-        let name = path.trim_start_matches("snakepit ");
-        format!("| [`{name}`](#{}) | {about} |\n", path.replace(' ', "-"))
-    });
-    rows.collect()
+fn link(command: &Command, parent: &str) -> String {
+    let name = command.get_name();
+    format!("[`{name}`](#{}-{name})", parent.replace(' ', "-"))
+}
+
+fn index_row(command: &Command) -> String {
+    let about = escaped(&command.get_about().expect(command.get_name()).to_string());
+    format!("| {} | {about} |\n", link(command, "snakepit"))
 }
 
 fn section(
@@ -95,10 +94,8 @@ fn section(
         "#".repeat(path.split(' ').count())
     );
     if command.is_subcommand_required_set() {
-        *page += &format!(
-            "\n| Command | Purpose |\n|---|---|\n{}",
-            index(command, &path)
-        );
+        let links = Vec::from_iter(visible(command).map(|verb| link(verb, &path)));
+        *page += &format!("\nCommands: {}.\n", links.join(", "));
     } else {
         let usage = command.clone().render_usage().to_string();
         let usage = usage.trim_start_matches("Usage:").lines().next().unwrap();
@@ -109,12 +106,10 @@ fn section(
         };
         let own = command.get_arguments().filter(is_own);
         let (arguments, options): (Vec<_>, Vec<_>) = own.partition(|own| own.is_positional());
-        let arguments: String = arguments.into_iter().map(item).collect();
-        let options = option_list(&path, &options, described);
-        for (title, list) in [("Arguments", arguments), ("Options", options)] {
-            if !list.is_empty() {
-                *page += &format!("\n**{title}**\n\n{list}");
-            }
+        let mut list: String = arguments.into_iter().map(item).collect();
+        list += &option_list(&path, &options, described);
+        if !list.is_empty() {
+            *page += &format!("\n{list}");
         }
         let lines = examples.get(&path);
         let lines = lines.unwrap_or_else(|| panic!("examples.txt has no example of {path}"));

@@ -26,9 +26,9 @@ WELCOME = ToWorker(welcome=Welcome(node_id=7, pool="p"))
 
 
 @asynccontextmanager
-async def node(path: Path, serve: Serve) -> AsyncIterator[FrameStream]:
+async def node(path: Path, serve: Serve, limit: int = LIMIT) -> AsyncIterator[FrameStream]:
     server = await asyncio.start_unix_server(serve, path)
-    stream = FrameStream(str(path), LIMIT)
+    stream = FrameStream(str(path), limit)
     try:
         await stream.connect()
         yield stream
@@ -39,9 +39,11 @@ async def node(path: Path, serve: Serve) -> AsyncIterator[FrameStream]:
         await asyncio.sleep(0.05)
 
 
-def run(tmp_path: Path, serve: Serve, act: Callable[[FrameStream], Awaitable[None]]) -> None:
+def run(
+    tmp_path: Path, serve: Serve, act: Callable[[FrameStream], Awaitable[None]], limit: int = LIMIT
+) -> None:
     async def main() -> None:
-        async with asyncio.timeout(WAIT_S), node(tmp_path / "n.sock", serve) as stream:
+        async with asyncio.timeout(WAIT_S), node(tmp_path / "n.sock", serve, limit) as stream:
             await act(stream)
 
     asyncio.run(main())
@@ -64,6 +66,26 @@ def test_messages_are_complete_however_they_are_split(tmp_path: Path) -> None:
         assert stream.status() == (None, "")
 
     run(tmp_path, serve, act)
+
+
+@pytest.mark.parametrize("piece", [1000, 100_003, 10_000_000])
+def test_large_messages_are_complete_between_others(tmp_path: Path, piece: int) -> None:
+    lengths = [0, 262_130, 262_140, 1_000_000, 300_000, 5, 600_000]
+    messages = [ToWorker(welcome=Welcome(pool=("0123456" * length)[:length])) for length in lengths]
+
+    async def serve(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        data = b"".join(map(framed, messages))
+        for start in range(0, len(data), piece):
+            writer.write(data[start : start + piece])
+            await writer.drain()
+            await asyncio.sleep(0)
+        writer.close()
+
+    async def act(stream: FrameStream) -> None:
+        assert [await stream.read() for _ in messages] == messages
+        assert await stream.read() is None
+
+    run(tmp_path, serve, act, 2_000_000)
 
 
 def test_a_stream_is_idle_only_while_its_reader_sleeps(tmp_path: Path) -> None:

@@ -189,6 +189,8 @@ def _decode(call: Call, entry: Entry) -> dict[str, Any]:
             )
         arguments[name] = payload
     for name, value in call.parameters.items():
-        binary = call.binary_parameters.get(name)
-        arguments[name] = _tool_values.decode(value, binary, as_lists=name in entry.list_arguments)
+        # Reading the payload from the message again would copy it.
+        arguments[name] = _tool_values.decode(
+            value, arguments.get(name), as_lists=name in entry.list_arguments
+        )
     return arguments

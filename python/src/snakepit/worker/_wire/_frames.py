@@ -47,6 +47,9 @@ class FrameStream:
         self._socket: socket.socket | None = None
         self._received = memoryview(bytearray(_RECEIVE_BYTES))
         self._buffer = bytearray()
+        # A large message is received in place, which saves copying it. `_missing` is its unfilled end.
+        self._large = bytearray()
+        self._missing = memoryview(self._large)
         # Received messages that were not processed yet. Only the active reader uses them.
         self.messages: deque[ToWorker] = deque()
         self._reads_on_loop = False
@@ -174,7 +177,7 @@ class FrameStream:
         if self._socket is None or self.ended:
             return
         try:
-            length = self._socket.recv_into(self._received)
+            length = self._socket.recv_into(self._missing or self._received)
         except BlockingIOError:
             return
         except OSError as error:
@@ -183,8 +186,14 @@ class FrameStream:
         if not length:
             self._end("")
             return
+        if self._missing:
+            self._missing = self._missing[length:]
+            if not self._missing:
+                self._decode(self._large)
+                self._begin_large(0, b"")
+            return
         if not self._buffer and self._is_whole(length):
-            self._decode(self._received[_LENGTH_BYTES:length])
+            self._decode(bytes(self._received[_LENGTH_BYTES:length]))
             return
         self._buffer += self._received[:length]
         self._parse()
@@ -207,6 +216,9 @@ class FrameStream:
                 self._end(f"a message has {length} bytes, the limit is {self._bytes_max}")
                 return
             if end - start - _LENGTH_BYTES < length:
+                if length > _RECEIVE_BYTES:
+                    self._begin_large(length, buffer[start + _LENGTH_BYTES :])
+                    start = end
                 break
             start += _LENGTH_BYTES
             self._decode(buffer[start : start + length])
@@ -215,14 +227,20 @@ class FrameStream:
             start += length
         del buffer[:start]
 
+    def _begin_large(self, length: int, beginning: bytes | bytearray) -> None:
+        self._large = bytearray(length)
+        self._large[: len(beginning)] = beginning
+        self._missing = memoryview(self._large)[len(beginning) :]
+
     def _is_whole(self, length: int) -> bool:
         """Whether the received data is exactly one message, as it is for single calls."""
         size = length - _LENGTH_BYTES
         return 0 <= size <= self._bytes_max and int.from_bytes(self._received[:_LENGTH_BYTES], "big") == size
 
-    def _decode(self, data: bytearray | memoryview) -> None:
+    def _decode(self, data: bytes | bytearray) -> None:
         try:
-            message = ToWorker.FromString(bytes(data))
+            # Protobuf 5.26 rejects a bytearray. All versions accept a view, but the stubs omit it.
+            message = ToWorker.FromString(memoryview(data))  # type: ignore[arg-type]
         except DecodeError as error:
             self._end(f"a message is malformed: {error}")
             return

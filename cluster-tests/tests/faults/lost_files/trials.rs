@@ -81,6 +81,12 @@ fn shorten(path: &Path, to: fn(u64) -> u64) {
     }
 }
 
+fn snapshot_bytes(data: &Path) -> u64 {
+    let files = below(&data.join("snapshots")).into_iter();
+    let files = files.filter(|path| path.is_file());
+    files.map(|path| path.metadata().unwrap().len()).sum()
+}
+
 struct Bench {
     cluster: Cluster,
     nodes: Nodes,
@@ -228,13 +234,35 @@ impl Bench {
             self.cluster.node(leader).start();
             self.assert_complete().await;
         } else {
-            self.follow_remedy(when, &refusals[0]).await;
+            self.follow_remedy(when, is_purged, &refusals[0]).await;
         }
         !refusals.is_empty()
     }
 
+    /// Move the states aside. That must work, unless the damage has also hit a snapshot that the log needs: a snapshot's
+    /// tables are hard links to those of the state.
+    async fn rebuild_states(&mut self, is_purged: bool) {
+        let (all, mut damaged_snapshots) = (self.cluster.ids(), 0);
+        for id in &all {
+            let data = self.cluster.node(*id).data();
+            let is_damaged = snapshot_bytes(&data) < snapshot_bytes(&self.copy_of("purged", *id));
+            damaged_snapshots += usize::from(is_purged && is_damaged);
+            copy(&data, &self.copy_of("refused", *id));
+            fs::rename(data.join("state"), data.join("state.damaged")).unwrap();
+        }
+        let refusals = self.start(&all).await;
+        assert!(refusals.len() <= damaged_snapshots, "{refusals:?}");
+        for refusal in &refusals {
+            assert!(refusal.contains("restore a backup"), "{refusal}");
+        }
+        if refusals.is_empty() {
+            self.assert_complete().await;
+        }
+        self.load("refused", &all);
+    }
+
     /// Follow the remedies for a cluster without an intact quorum.
-    async fn follow_remedy(&mut self, when: When, refusal: &str) {
+    async fn follow_remedy(&mut self, when: When, is_purged: bool, refusal: &str) {
         let all = self.cluster.ids();
         self.kill_all();
         if refusal.contains(LOST) {
@@ -248,14 +276,7 @@ impl Bench {
                 Err(error) => panic!("{error}"),
             }
         } else if refusal.contains("aside and start the node") {
-            for id in &all {
-                let data = self.cluster.node(*id).data();
-                copy(&data, &self.copy_of("refused", *id));
-                fs::rename(data.join("state"), data.join("state.damaged")).unwrap();
-            }
-            assert_eq!(self.start(&all).await, [""; 0]);
-            self.assert_complete().await;
-            self.load("refused", &all);
+            self.rebuild_states(is_purged).await;
         } else {
             assert!(refusal.contains("restore a backup"), "{refusal}");
         }

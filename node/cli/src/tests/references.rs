@@ -75,7 +75,10 @@ fn link(command: &Command, parent: &str) -> String {
 }
 
 fn index_row(command: &Command) -> String {
-    let about = escaped(&command.get_about().expect(command.get_name()).to_string());
+    let Some(about) = command.get_about() else {
+        panic!("{} has no description", command.get_name());
+    };
+    let about = escaped(&about.to_string());
     format!("| {} | {about} |\n", link(command, "snakepit"))
 }
 

@@ -8,14 +8,14 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use snakepit_proto::worker::Hello;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::Pool;
 use crate::connection::{Connection, Credentials, WorkerKey};
 use crate::process::spawn::Spawner;
 use crate::settings::PoolSettings;
-use crate::state::FIRST_KEY;
+use crate::state::{FIRST_KEY, Worker};
 
 pub(crate) struct Shared {
     pub(crate) node_id: u64,
@@ -71,7 +71,23 @@ pub(crate) struct ExpectedWorker {
     pub(crate) is_quarantine: bool,
     pub(crate) connections: mpsc::Sender<Arc<Connection>>,
     pub(crate) key: WorkerKey,
-    pub(crate) has_connected: bool,
+    /// None once it has connected.
+    pub(crate) arrival: Option<oneshot::Sender<Arrival>>,
+}
+
+/// A worker that has sent its first hello. It gets calls only after [`Self::admit`], so aborting its start loses none.
+pub(crate) struct Arrival {
+    pub(crate) worker: Worker,
+    pub(crate) admitted: oneshot::Sender<()>,
+}
+
+impl Arrival {
+    pub(crate) fn admit(self, pool: &Pool) -> Arc<Connection> {
+        let connection = self.worker.connection.clone();
+        pool.add_worker(self.worker);
+        let _ = self.admitted.send(());
+        connection
+    }
 }
 
 /// The request to stop all pools, with its deadline.

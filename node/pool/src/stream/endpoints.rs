@@ -58,10 +58,12 @@ async fn serve_worker(stream: UnixStream, shared: Arc<Shared>) {
     let (incoming, mut outgoing) = stream.into_split();
     let mut incoming = decode_messages(incoming);
     let hello = read_hello(&mut incoming).await;
-    if let Ok(hello) = &hello {
-        shared.wait_at_gate(hello).await;
-    }
-    match hello.and_then(|hello| shared.accept(hello)) {
+    let accepted = async {
+        let hello = hello?;
+        shared.wait_at_gate(&hello).await;
+        shared.accept(hello).await
+    };
+    match accepted.await {
         Ok((pool, connection)) => {
             let messages = Outgoing::new(pool.clone(), connection.clone());
             tokio::spawn(write_messages(messages, outgoing));
@@ -126,7 +128,7 @@ impl WorkerService for WorkerEndpoint {
         let mut incoming = request.into_inner();
         let hello = read_hello(&mut incoming).await?;
         self.shared.wait_at_gate(&hello).await;
-        let (pool, connection) = self.shared.accept(hello)?;
+        let (pool, connection) = self.shared.accept(hello).await?;
         let outgoing = Outgoing::new(pool.clone(), connection.clone());
         tokio::spawn(read_messages(incoming, pool, connection));
         Ok(Response::new(outgoing))

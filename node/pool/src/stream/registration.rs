@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use snakepit_proto::worker::Hello;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::child::Child;
 use crate::connection::{Connection, Credentials};
 use crate::pool::Pool;
-use crate::pool::shared::{ExpectedWorker, Shared};
+use crate::pool::shared::{Arrival, ExpectedWorker, Shared};
 use crate::settings::PoolSettings;
 use crate::state::Worker;
 
@@ -34,7 +34,8 @@ pub(crate) fn check_support(settings: &PoolSettings, hello: &Hello) -> Result<()
 pub(crate) struct Registration {
     shared: Arc<Shared>,
     pub(crate) worker_id: String,
-    /// The new connections of the worker.
+    pub(crate) arrival: oneshot::Receiver<Arrival>,
+    /// The later connections of the worker.
     pub(crate) connections: mpsc::Receiver<Arc<Connection>>,
 }
 
@@ -58,6 +59,7 @@ impl Registration {
         let shared = pool.shared.clone();
         let worker_id = credentials.worker_id.clone();
         let (sender, connections) = mpsc::channel(CONNECTIONS_MAX);
+        let (arrival_sender, arrival) = oneshot::channel();
         let worker = ExpectedWorker {
             credentials,
             pool: pool.clone(),
@@ -66,7 +68,7 @@ impl Registration {
             is_quarantine: child.is_quarantine,
             connections: sender,
             key: shared.new_key(),
-            has_connected: false,
+            arrival: Some(arrival_sender),
         };
         let mut workers = shared.expected_workers.lock();
         workers.insert(worker_id.clone(), worker);
@@ -74,50 +76,55 @@ impl Registration {
         Self {
             shared,
             worker_id,
+            arrival,
             connections,
         }
     }
 }
 
 impl Shared {
-    /// Accept a worker that has sent its hello.
-    pub(crate) fn accept(&self, hello: Hello) -> Result<(Arc<Pool>, Arc<Connection>), Status> {
+    /// Accept a worker that has sent its hello. A new one waits for its supervisor.
+    pub(crate) async fn accept(
+        &self,
+        hello: Hello,
+    ) -> Result<(Arc<Pool>, Arc<Connection>), Status> {
         let not_needed = || Status::unavailable("the worker is no longer needed");
-        let mut workers = self.expected_workers.lock();
-        let worker = workers.get_mut(&hello.worker_id).filter(|worker| {
-            worker.credentials.matches(&hello) && worker.has_connected == hello.again
-        });
-        let Some(worker) = worker else {
-            return Err(Status::permission_denied(
-                "unknown worker; hint: only the node starts workers, other processes can offer tools on its client address",
-            ));
+        let (admitted, admission) = oneshot::channel();
+        let (pool, connection) = {
+            let mut workers = self.expected_workers.lock();
+            let expected = workers.get_mut(&hello.worker_id).filter(|worker| {
+                worker.credentials.matches(&hello) && worker.arrival.is_none() == hello.again
+            });
+            let Some(expected) = expected else {
+                return Err(Status::permission_denied(
+                    "unknown worker; hint: only the node starts workers, other processes can offer tools on its client address",
+                ));
+            };
+            check_support(&expected.settings, &hello)?;
+            let connection = Arc::new(Connection::new(expected.key, expected.settings.clone()));
+            let pool = expected.pool.clone();
+            let Some(arrival) = expected.arrival.take() else {
+                let sent = expected.connections.try_send(connection.clone());
+                sent.map_err(|_| not_needed())?;
+                drop(workers);
+                let now = Instant::now();
+                let is_known =
+                    pool.update(|state| state.resume_worker(&connection, &hello.held, now));
+                pool.workers_changed();
+                return is_known
+                    .then_some((pool, connection))
+                    .ok_or_else(not_needed);
+            };
+            let (tainted_until, is_quarantine) = (expected.tainted_until, expected.is_quarantine);
+            drop(workers);
+            let id = hello.worker_id.clone();
+            let mut worker = Worker::new(connection.clone(), id, hello, Instant::now());
+            (worker.tainted_until, worker.is_quarantine) = (tainted_until, is_quarantine);
+            // If the start was aborted, this drops `admitted`.
+            let _ = arrival.send(Arrival { worker, admitted });
+            (pool, connection)
         };
-        check_support(&worker.settings, &hello)?;
-        worker.has_connected = true;
-        let connection = Arc::new(Connection::new(worker.key, worker.settings.clone()));
-        let sent = worker.connections.try_send(connection.clone());
-        sent.map_err(|_| not_needed())?;
-        let (pool, tainted_until) = (worker.pool.clone(), worker.tainted_until);
-        let is_quarantine = worker.is_quarantine;
-        drop(workers);
-
-        let now = Instant::now();
-        if hello.again {
-            let is_known = pool.update(|state| state.resume_worker(&connection, &hello.held, now));
-            pool.workers_changed();
-            return is_known
-                .then_some((pool, connection))
-                .ok_or_else(not_needed);
-        }
-        let id = hello.worker_id.clone();
-        let mut worker = Worker::new(connection.clone(), id.clone(), hello, now);
-        (worker.tainted_until, worker.is_quarantine) = (tainted_until, is_quarantine);
-        pool.add_worker(worker);
-        // Its start may have been given up meanwhile.
-        if !self.expected_workers.lock().contains_key(&id) {
-            pool.remove_worker(connection.key, false, "ended while it started");
-            return Err(not_needed());
-        }
+        admission.await.map_err(|_| not_needed())?;
         Ok((pool, connection))
     }
 }

@@ -118,10 +118,9 @@ impl Pool {
         events::worker_spawned(pool, worker);
         child.status().set_pid(pid);
         let timeout = Duration::from_millis(settings.start_timeout_ms);
-        let connection = tokio::select! {
-            // A worker that has connected may already have calls.
+        let arrival = tokio::select! {
             biased;
-            connection = registration.connections.recv() => connection,
+            arrival = &mut registration.arrival => arrival.ok(),
             () = process.exited() => None,
             () = tokio::time::sleep(timeout) => {
                 process.end().await;
@@ -133,6 +132,8 @@ impl Pool {
                 return Err(StartError::Aborted);
             }
             () = child.stop.cancelled() => {
+                // It must not wait for its admission.
+                drop(registration);
                 process.terminate();
                 self.wait_for_exit(&process).await;
                 process.end().await;
@@ -140,10 +141,12 @@ impl Pool {
                 return Err(StartError::Aborted);
             }
         };
-        let Some(connection) = connection else {
+        let Some(arrival) = arrival else {
             let status = process.end().await;
             return Err(Problem::start_failure(status, process.recent_output()).into());
         };
+        // Nothing may be awaited between here and `serve`, which lets the worker finish its calls.
+        let connection = arrival.admit(self);
         Ok(Box::new(RunningWorker {
             process,
             registration,

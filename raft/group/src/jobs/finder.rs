@@ -71,8 +71,6 @@ pub(super) async fn serve(group: Consensus, mut requests: mpsc::Receiver<Waiting
 }
 
 /// Answer the requests that get jobs or have waited long enough. Returns the others.
-///
-/// Pools take turns. Otherwise, one that cannot run a job could get it again each time its reservation ends.
 fn answer(
     store: &StateBackend,
     index: &JobIndex,
@@ -82,7 +80,7 @@ fn answer(
     now_ms: u64,
 ) -> io::Result<Vec<Waiting>> {
     let mut left = Vec::new();
-    asked.sort_by_cached_key(|waiting| queues.last_turn_of(&waiting.request));
+    asked.sort_by_cached_key(|waiting| queues.order_of(&waiting.request));
     for waiting in asked {
         let jobs = queues.choose(store, index, &waiting.request, now, now_ms)?;
         if jobs.is_empty() && now < waiting.deadline {

@@ -29,6 +29,8 @@ pub(super) struct Queues {
     /// Number of jobs that were suggested.
     turns: u64,
     pool_turns: BTreeMap<PoolId, PoolTurn>,
+    /// A pool whose reservation expired in the last update, perhaps because it cannot run that job.
+    unclaimed_by: Option<PoolId>,
     /// When a rate limit or a window that has held back jobs since the last update allows the next one.
     opening: Option<Instant>,
 }
@@ -54,7 +56,7 @@ struct Source<'a> {
 impl Queues {
     /// Follow the changes of the rows. Without them, begin again.
     pub(super) fn update(&mut self, changes: Option<Vec<(RowKey, bool)>>, now: Instant) {
-        self.opening = None;
+        (self.opening, self.unclaimed_by) = (None, None);
         if changes.is_none() || self.lanes.len().max(self.pool_turns.len()) > LANES_MAX {
             self.lanes.clear();
             self.pool_turns.clear();
@@ -76,8 +78,9 @@ impl Queues {
         }
         for lane in self.lanes.values_mut() {
             let expired: Vec<_> = lane.reserved.extract_if(.., |_, it| it.0 <= now).collect();
-            for (job, _) in expired {
+            for (job, (_, pool)) in expired {
                 lane.add(job);
+                self.unclaimed_by = Some(pool);
             }
         }
     }
@@ -88,10 +91,13 @@ impl Queues {
         ends.map(|(end, _)| *end).chain(self.opening).min()
     }
 
-    /// When the pool of a request last got a job; 0 if never.
-    pub(super) fn last_turn_of(&self, request: &FindJobsRequest) -> u64 {
+    /// The order in which requests get jobs: the pool that has waited longest comes first. But an unclaimed job moves on to
+    /// the pool with the next id, so that it visits all of them, whatever turns other jobs take meanwhile.
+    pub(super) fn order_of(&self, request: &FindJobsRequest) -> (Option<(bool, PoolId)>, u64) {
         let pool = (request.node_id, request.pool.clone());
-        self.pool_turns.get(&pool).map_or(0, |turn| turn.last)
+        let last_turn = self.pool_turns.get(&pool).map_or(0, |turn| turn.last);
+        let previous = self.unclaimed_by.as_ref();
+        (previous.map(|it| (pool <= *it, pool)), last_turn)
     }
 
     /// Choose jobs for a request, and reserve them. `now_ms` is the cluster's time.
@@ -307,4 +313,44 @@ fn pool_state(
         window_left: limits.window.saturating_sub(used),
         floor: limits.floor,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::job_index::Place;
+
+    fn first_of(queues: &Queues, nodes: u64) -> u64 {
+        let order_of = |node_id: &u64| {
+            queues.order_of(&FindJobsRequest {
+                node_id: *node_id,
+                ..FindJobsRequest::default()
+            })
+        };
+        (1..=nodes).min_by_key(order_of).unwrap()
+    }
+
+    #[test]
+    fn an_unclaimed_job_visits_every_pool() {
+        let now = Instant::now();
+        for nodes in 2..=5 {
+            for holder in 1..=nodes {
+                // Other jobs have gone to all other pools since, so it is the holder's turn again.
+                let mut queues = Queues::default();
+                for node in (1..=nodes).filter(|node| *node != holder) {
+                    let turn = queues.pool_turns.entry((node, String::new()));
+                    turn.or_default().last = node;
+                }
+                let lane = queues.lanes.entry(LaneId::default()).or_default();
+                let reservation = (now, (holder, String::new()));
+                let job = (String::new(), Place::default());
+                lane.reserved.insert(job, reservation);
+
+                queues.update(Some(Vec::new()), now);
+                assert_eq!(first_of(&queues, nodes), holder % nodes + 1);
+                queues.update(Some(Vec::new()), now);
+                assert_eq!(first_of(&queues, nodes), holder);
+            }
+        }
+    }
 }

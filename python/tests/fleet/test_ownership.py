@@ -88,7 +88,7 @@ def test_a_job_reaches_the_sessions_of_both_its_users(site: Site) -> None:
     site.add_user("bob", "--sessions", "bob-*")
     for name in ("bob-chat", "bob-card", "ann-chat"):
         site.client.create_session(name)["x"] = name
-    site.start(site.project())
+    worker = site.start(site.project())
     site.wait_for_tool("reach")
 
     def reach(user: str, other: str) -> Any:
@@ -97,6 +97,8 @@ def test_a_job_reaches_the_sessions_of_both_its_users(site: Site) -> None:
     with pytest.raises(errors.ToolError, match="give shop the role client"):
         reach("ann", "ann-chat")
     site.command("user", "set", "shop", "--role", "worker", "--role", "client", "--sessions", "*-chat")
+    # Its user has lost sessions, so the node disconnects it.
+    wait_until(lambda: worker.log.count("serving pool") > 1)
     site.wait_for_tool("reach")
     try:
         assert (reach("ann", "ann-chat"), reach("bob", "bob-chat")) == ("ann-chat", "bob-chat")

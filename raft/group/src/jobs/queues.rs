@@ -1,6 +1,7 @@
 //! Chooses ready jobs for a request, round-robin by tool, for as long as they are admitted.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use snakepit_storage::StateStorage;
 
 use super::admission::{PoolState, ToolState, admit};
 use super::lane::{Lane, LaneId};
-use super::tuning::RESERVATION;
+use super::tuning::{RESERVATION, RESERVATION_JITTER_MS};
 use crate::runtime::Instant;
 use crate::store::job_index::JobIndex;
 use crate::store::job_usage::{Held, PoolId, Usage};
@@ -132,14 +133,8 @@ impl Queues {
             && jobs.len() < SUGGESTIONS_MAX
             && let Some(mut source) = sources.pop_front()
         {
-            let Some(job) = self.take(
-                store,
-                &mut source,
-                &pool,
-                &mut usage,
-                (now + RESERVATION, id.clone()),
-            )?
-            else {
+            let reservation = (self.reservation_end(now), id.clone());
+            let Some(job) = self.take(store, &mut source, &pool, &mut usage, reservation)? else {
                 continue;
             };
             jobs.push(job);
@@ -160,6 +155,12 @@ impl Queues {
             self.pool_turns.insert(id, turn);
         }
         Ok(jobs)
+    }
+
+    /// When the next job's reservation ends. Its jitter depends only on the turn, so tests are repeatable.
+    fn reservation_end(&self, now: Instant) -> Instant {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(self.turns);
+        now + RESERVATION + Duration::from_millis(hash % RESERVATION_JITTER_MS)
     }
 
     /// Reserve the next job of a tool that the pool admits.
@@ -316,41 +317,4 @@ fn pool_state(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::store::job_index::Place;
-
-    fn first_of(queues: &Queues, nodes: u64) -> u64 {
-        let order_of = |node_id: &u64| {
-            queues.order_of(&FindJobsRequest {
-                node_id: *node_id,
-                ..FindJobsRequest::default()
-            })
-        };
-        (1..=nodes).min_by_key(order_of).unwrap()
-    }
-
-    #[test]
-    fn an_unclaimed_job_visits_every_pool() {
-        let now = Instant::now();
-        for nodes in 2..=5 {
-            for holder in 1..=nodes {
-                // Other jobs have gone to all other pools since, so it is the holder's turn again.
-                let mut queues = Queues::default();
-                for node in (1..=nodes).filter(|node| *node != holder) {
-                    let turn = queues.pool_turns.entry((node, String::new()));
-                    turn.or_default().last = node;
-                }
-                let lane = queues.lanes.entry(LaneId::default()).or_default();
-                let reservation = (now, (holder, String::new()));
-                let job = (String::new(), Place::default());
-                lane.reserved.insert(job, reservation);
-
-                queues.update(Some(Vec::new()), now);
-                assert_eq!(first_of(&queues, nodes), holder % nodes + 1);
-                queues.update(Some(Vec::new()), now);
-                assert_eq!(first_of(&queues, nodes), holder);
-            }
-        }
-    }
-}
+mod tests;

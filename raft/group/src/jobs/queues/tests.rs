@@ -1,0 +1,134 @@
+//! Generated cases of pools that skip the jobs they cannot run, as in a fleet with several versions.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use snakepit_machine::{
+    Body, Command, Commit, CommitJobs, CreateSession, Limits, Origin, Proposal, StopJobs,
+    StopOutcome, StoppedJob, SubmitJob, VERSIONS,
+};
+use snakepit_storage::{ApplyEntry, EntryId, EntryPayload, MemoryStateStore};
+
+use super::*;
+
+const SESSION: &str = "s";
+const TOOLS: [&str; 2] = ["a", "b"];
+const NOW_MS: u64 = 1;
+
+fn apply(store: &MemoryStateStore, body: Body) {
+    let index = store.applied().unwrap().last.map_or(1, |id| id.index + 1);
+    let origin = Origin::default();
+    let entry = ApplyEntry {
+        id: EntryId { term: 1, index },
+        payload: EntryPayload::Proposal(Proposal {
+            time_ms: NOW_MS,
+            version: *VERSIONS.end(),
+            limits: Limits::default(),
+            commands: vec![Command { origin, body }],
+        }),
+    };
+    store.apply(vec![entry]).unwrap()[0][0].as_ref().unwrap();
+}
+
+fn store_with_session() -> MemoryStateStore {
+    let store = MemoryStateStore::new("no-snapshots");
+    let session = CreateSession {
+        session_id: SESSION.into(),
+        metadata: BTreeMap::new(),
+        ttl_ms: 60_000,
+        config: Default::default(),
+        subject: String::new(),
+    };
+    apply(&store, Body::CreateSession(session));
+    store
+}
+
+fn submit(name: &str, tool: &str) -> Body {
+    Body::CommitJobs(CommitJobs {
+        commit: Commit {
+            session_id: SESSION.into(),
+            ..Commit::default()
+        },
+        submit: vec![SubmitJob {
+            name: name.into(),
+            tool: tool.into(),
+            key: name.into(),
+            digest: vec![1; 32],
+            ..SubmitJob::default()
+        }],
+        end: None,
+    })
+}
+
+/// Takes a job out of its queue, as a claim does.
+fn cancel(name: String) -> Body {
+    Body::StopJobs(StopJobs {
+        session_id: SESSION.into(),
+        jobs: vec![StoppedJob {
+            name,
+            ..StoppedJob::default()
+        }],
+        outcome: StopOutcome::Cancelled,
+        ..StopJobs::default()
+    })
+}
+
+fn request(node_id: u64, random: &mut StdRng) -> FindJobsRequest {
+    let offered = TOOLS[..random.random_range(1..=TOOLS.len())].iter();
+    let tools = offered.map(|name| OfferedTool {
+        name: (*name).into(),
+        is_default: true,
+        shares: SLOT_SHARES,
+        ..OfferedTool::default()
+    });
+    FindJobsRequest {
+        node_id,
+        tools: tools.collect(),
+        room: random.random_range(1..=3) * SLOT_SHARES,
+        ..FindJobsRequest::default()
+    }
+}
+
+#[test]
+fn every_job_reaches_the_only_pool_that_can_run_it() {
+    for seed in 0..500 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let nodes = random.random_range(2..=5);
+        let mut requests: Vec<_> = (1..=nodes).map(|id| request(id, &mut random)).collect();
+        let store = store_with_session();
+        let index = JobIndex::follow(&store).unwrap();
+        // The node that each job needs. The other jobs can't run anywhere, and keep circulating.
+        let mut needs = BTreeMap::new();
+        for job in 0..random.random_range(1..=6) {
+            let pool = &requests[random.random_range(0..requests.len())];
+            let tool = &pool.tools[random.random_range(0..pool.tools.len())];
+            apply(&store, submit(&job.to_string(), &tool.name));
+            if random.random_bool(0.7) {
+                needs.insert(job.to_string(), pool.node_id);
+            }
+        }
+
+        let (mut queues, mut now) = (Queues::default(), Instant::now());
+        let longest = RESERVATION + Duration::from_millis(RESERVATION_JITTER_MS);
+        // Twice around, because reservations can still expire together by chance.
+        let deadline = now + longest * 2 * u32::try_from(nodes).unwrap();
+        while !needs.is_empty() {
+            assert!(now < deadline, "seed {seed}: {needs:?} never arrived");
+            queues.update(index.take_queue_changes(true), now);
+            requests.sort_by_cached_key(|request| queues.order_of(request));
+            let mut is_idle = true;
+            for request in &requests {
+                for job in queues.choose(&store, &index, request, now, NOW_MS).unwrap() {
+                    is_idle = false;
+                    if needs.get(&job.name) == Some(&request.node_id) {
+                        needs.remove(&job.name);
+                        apply(&store, cancel(job.name));
+                    }
+                }
+            }
+            // A pool that got an answer asks again right away.
+            if is_idle {
+                now = queues.next_release().unwrap();
+            }
+        }
+    }
+}

@@ -82,7 +82,9 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
-    pub(crate) fn admit(self, pool: &Pool) -> Arc<Connection> {
+    pub(crate) fn admit(mut self, pool: &Pool) -> Arc<Connection> {
+        // It sends no heartbeats while it waits.
+        self.worker.last_message = Instant::now();
         let connection = self.worker.connection.clone();
         pool.add_worker(self.worker);
         let _ = self.admitted.send(());

@@ -145,7 +145,7 @@ impl Pool {
             let status = process.end().await;
             return Err(Problem::start_failure(status, process.recent_output()).into());
         };
-        // Nothing may be awaited between here and `serve`, which lets the worker finish its calls.
+        // From here on, every path must reach `serve`, which lets the worker finish its calls.
         let connection = arrival.admit(self);
         Ok(Box::new(RunningWorker {
             process,

@@ -1,6 +1,12 @@
 //! Starts of workers, and adapters that do not load.
 
+use futures_util::FutureExt as _;
+use snakepit_proto::worker::Hello;
+
 use super::*;
+use crate::child::Child;
+use crate::connection::Credentials;
+use crate::stream::registration::Registration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn workers_can_be_started_without_a_fork() {
@@ -266,4 +272,24 @@ def key() -> str:
         }
         node.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_whose_start_is_aborted_never_gets_calls() {
+    let node = TestNode::start(|settings| settings.size = 0);
+    let pool = node.pools.find("test").unwrap();
+    let (credentials, child) = (Credentials::new("test", 1, 0), Child::new(0, false));
+    let registration = Registration::new(&pool, pool.settings(), credentials.clone(), &child);
+    let mut accepted = std::pin::pin!(pool.shared.accept(Hello {
+        worker_id: credentials.worker_id,
+        token: credentials.token,
+        ..Hello::default()
+    }));
+    assert!(accepted.as_mut().now_or_never().is_none());
+    assert!(pool.state().workers.is_empty());
+
+    drop(registration);
+    let status = accepted.await.err().unwrap();
+    assert_eq!(status.code(), tonic::Code::Unavailable);
+    node.stop().await;
 }

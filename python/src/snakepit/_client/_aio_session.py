@@ -525,7 +525,7 @@ class AsyncSession(AsyncSessionBase):
         lease_s: float = 0,
         config: Mapping[str, str] | None = None,
     ) -> AsyncOptimization:
-        """Lock a variable for the duration of an `async with` block.
+        """Lock a variable until the `async with` block ends.
 
         While the lock is held, only the returned object's `set` method can write the variable. The lock is
         released when the block exits, or expires `lease_s` seconds after the last write or `renew` (0 means

@@ -516,7 +516,7 @@ class Session(SessionBase):
         lease_s: float = 0,
         config: Mapping[str, str] | None = None,
     ) -> Optimization:
-        """Lock a variable for the duration of an `with` block.
+        """Lock a variable until the `with` block ends.
 
         While the lock is held, only the returned object's `set` method can write the variable. The lock is
         released when the block exits, or expires `lease_s` seconds after the last write or `renew` (0 means

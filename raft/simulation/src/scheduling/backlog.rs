@@ -17,6 +17,8 @@ use crate::world::lock;
 /// The workers of each node, and the slots of each.
 pub(super) const POOL: (usize, u32) = (2, 50);
 const BACKLOG: usize = 1_500;
+/// Jobs that compute finish while the backlog is submitted, and it must last until the checks are over.
+const COMPUTING_BACKLOG: usize = 2_500;
 const BATCH: usize = 100;
 const WAIT_TIME: Duration = ms(16_000);
 pub(super) const SCENARIOS: [(Kind, Owner); 6] = [
@@ -74,7 +76,11 @@ pub(super) async fn run(cluster: &Cluster, kind: Kind, owner: Owner) -> Result<(
     for number in 20..50 {
         cluster.run_job(job("bob", number, tool, ms(1)), 0).await?;
     }
-    let backlog = Vec::from_iter((0..BACKLOG).map(|it| job("ann", it, tool, duration)));
+    let size = match kind {
+        Kind::Waits => BACKLOG,
+        Kind::Computes | Kind::Streams => COMPUTING_BACKLOG,
+    };
+    let backlog = Vec::from_iter((0..size).map(|it| job("ann", it, tool, duration)));
     let submit = async |user: &str, jobs: &[Job]| {
         let submit = async |job: &[Job]| match owner {
             Owner::Crowd => {
@@ -93,7 +99,7 @@ pub(super) async fn run(cluster: &Cluster, kind: Kind, owner: Owner) -> Result<(
     let users = if owner == Owner::Several { 2 } else { 1 };
     for (user, jobs) in ["ann", "carl"]
         .into_iter()
-        .zip(backlog.chunks(BACKLOG / users))
+        .zip(backlog.chunks(size / users))
     {
         submit(user, jobs).await?;
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use simulated_raft::Instant;
 use simulated_raft::simulation::sleep;
-use snakepit_machine::{Body, Command, DeleteSession, Origin};
+use snakepit_machine::{Body, Command, Origin, SetVariables};
 
 use crate::health;
 use crate::jobs::probe;
@@ -225,9 +225,12 @@ async fn serves(world: &World, id: u64) -> bool {
 async fn write(world: &World, id: u64, bytes: usize) -> Option<u64> {
     let command = Command {
         origin: Origin::default(),
-        body: Body::DeleteSession(DeleteSession {
-            session_id: "-".repeat(bytes),
-            force: true,
+        // Batching counts metadata, but not ids. Two of these writes in one entry would exceed a machine's limit.
+        body: Body::SetVariables(SetVariables {
+            session_id: "-".into(),
+            atomic: true,
+            updates: Vec::new(),
+            metadata: [("padding".into(), "-".repeat(bytes))].into(),
         }),
     };
     let proposed = world.call(id, |group| async move {

@@ -61,6 +61,7 @@ pub(super) async fn run(cluster: &Cluster, kind: Kind, owner: Owner) -> Result<(
         },
         timeout: FOREVER,
         due: clock.now(),
+        reservations: 0,
         attempt: None,
     };
     let (tool, duration, expected) = match (kind, owner) {

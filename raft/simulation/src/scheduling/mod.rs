@@ -212,6 +212,7 @@ impl Cluster {
                         timeout,
                         // The cluster's clock counts whole milliseconds.
                         due: node.clock.now() + ms(delay_ms.saturating_sub(1)),
+                        reservations: 0,
                         attempt: None,
                     };
                     self.run_job(job, delay_ms).await

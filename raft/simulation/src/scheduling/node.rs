@@ -33,6 +33,8 @@ pub(super) struct Node {
     pub id: u64,
     pub clock: Clock,
     pool: Mutex<model::Node>,
+    /// When a change last left it without an idle slot.
+    pub full_at: Mutex<std::time::Instant>,
     /// Wakes the task that runs the pool's events.
     changed: Notify,
     /// Notified when a job has freed capacity.
@@ -47,6 +49,7 @@ impl Node {
             id,
             clock,
             pool: Mutex::new(pool),
+            full_at: Mutex::new(clock.now()),
             changed: Notify::new(),
             job_left: Notify::new(),
             peers: Mutex::default(),
@@ -75,6 +78,10 @@ impl Node {
 
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut model::Node) -> T) -> T {
         self.changed.notify_one();
-        self.read(change)
+        let result = self.read(change);
+        if !lock(&self.pool).has_idle_slot() {
+            *lock(&self.full_at) = self.clock.now();
+        }
+        result
     }
 }

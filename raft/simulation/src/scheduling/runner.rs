@@ -25,6 +25,8 @@ pub(super) struct Job {
     pub timeout: Duration,
     /// It must not begin earlier.
     pub due: Instant,
+    /// How often a node has tried to reserve a slot for it.
+    pub reservations: u32,
     /// The node and the key of its latest attempt.
     pub attempt: Option<(Arc<Node>, u64)>,
 }
@@ -119,6 +121,7 @@ impl Workers for NodeWorkers {
 
     fn reserve(&self, ready: &ReadyJob) -> Option<Reservation> {
         let ((job, terms), id) = (self.terms(ready), ready.row.id());
+        lock(&self.jobs).get_mut(&id)?.reservations += 1;
         let node = self.node.clone();
         let (key, granted) = node.update(|pool| pool.reserve(id.clone(), job.work, terms));
         Some(Reservation {

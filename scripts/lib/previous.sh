@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The previous release, for the test of mixed clusters. It is built once per machine, by its own scripts.
-previous_commit=8c924b53b89b6cd48116e4397db298d4deac15e0
+previous_commit=913a022b3f5b6d82df9e272d03956d12234bba5c
 previous_dir=$cache/release-${previous_commit:0:8}
 
 need_previous() {

@@ -40,6 +40,8 @@ pub struct ToolCall {
     pub pool: String,
     /// The worker chosen by session affinity. Empty: any.
     pub worker: String,
+    /// The [version](crate::ToolVersion::id) that should run it, because another one has rejected its arguments. 0: any.
+    pub version: u64,
     /// Refuse the call if it would wait, because another node seems to have a free worker.
     pub refuse_if_busy: bool,
     /// Whether the call may move to another node while it waits. Only a fleet's streams can.
@@ -224,12 +226,50 @@ pub struct Load {
     pub exact: bool,
     /// Number of calls that the pool can run at once.
     pub slots: u32,
-    /// Number of free slots.
+    /// Number of free slots in which a call of the tool would start at once.
     pub free: u32,
     /// Number of waiting calls.
     pub waiting: u32,
-    /// Whether the pool cannot run the tool now: its circuit is open, it lacks workers, or all are ejected.
-    pub circuit_open: bool,
+    /// Why the pool cannot run the tool now, even after waiting for a slot.
+    pub obstacle: Option<Obstacle>,
+}
+
+impl Load {
+    /// Whether the pool can run the tool now, or as soon as a slot is free.
+    pub fn can_run(&self) -> bool {
+        self.obstacle.is_none()
+    }
+}
+
+/// Why a pool or a worker gets no work, or gets it last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The tool's circuit is open.
+    CircuitOpen,
+    /// The pool has no workers on this node.
+    NoWorkers,
+    /// Another node reports one of these, but not which.
+    Reported,
+    /// The worker is about to end.
+    Draining,
+    /// Its stream has broken.
+    Reconnecting,
+    /// It is set aside for jobs that may crash it.
+    Isolating,
+    /// It is being emptied for such a job.
+    Emptying,
+    /// It has missed heartbeats.
+    Silent,
+    /// Its event loop is blocked, and the tool needs it.
+    Blocked,
+    /// The tool keeps raising in it.
+    Failing,
+    /// Its predecessors have crashed too often.
+    Tainted,
+    /// It lacks the tool, or isn't the version that the work needs.
+    OtherCode,
+    /// It takes its jobs from another node, or leaves them to its successor.
+    TakesNoJobs,
 }
 
 /// How a tool fares in the same pool on the other nodes.

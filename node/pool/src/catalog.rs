@@ -2,18 +2,64 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use snakepit_proto::bridge::{Durable, ToolSpec};
 use snakepit_proto::peer::PoolCapacity;
 use snakepit_proto::tools::ANY_TOOL;
 use tokio::sync::watch;
 
+use crate::call::Load;
 use crate::kind::PoolKind;
 use crate::pool::Pool;
 use crate::pools::Pools;
-use crate::settings::{Journal, PoolSettings};
+use crate::settings::{Affinity, Journal, PoolSettings};
 use crate::state::State;
+use crate::status::Busy;
+
+/// A pool on one node: the state of one on this node, or the report of another node. Queries about the whole cluster use only
+/// this, so that they treat both alike.
+pub trait PoolView {
+    /// The node's id.
+    fn node(&self) -> u64;
+    /// The pool's name.
+    fn name(&self) -> &str;
+    /// Who runs its workers.
+    fn kind(&self) -> PoolKind;
+    /// How it assigns sessions to workers. None if another release uses a name that this one doesn't know.
+    fn affinity(&self) -> Option<Affinity>;
+    /// The tools that it lists, in their newest version.
+    fn specs(&self) -> Box<dyn Iterator<Item = &ToolSpec> + '_>;
+    /// The newest version of a tool, if it has that tool or accepts any name.
+    fn provider(&self, tool: &str) -> Option<Provider<'_>>;
+    /// Whether some of its workers may have other specs than the newest.
+    fn has_variants(&self) -> bool;
+    /// Calls `read` for each version of its ready workers that has a tool.
+    fn read_versions(&self, tool: &str, read: &mut dyn FnMut(ToolVersion<'_>));
+    /// The code identities of the external workers that take jobs there.
+    fn codes(&self) -> Vec<String>;
+    /// Set while its tools are unknown, because its first worker is starting.
+    fn starting(&self) -> Option<StartingPool>;
+    /// Its ready workers, by id.
+    fn workers(&self) -> Vec<(String, Busy)>;
+    /// Whether it has any.
+    fn is_served(&self) -> bool;
+    /// Its load, if it has the tool.
+    fn load(&self, tool: &str) -> Option<Load>;
+}
+
+/// A tool in those workers of a pool that have the same code.
+#[derive(Clone, Copy, Debug)]
+pub struct ToolVersion<'a> {
+    /// A digest of their specs and of `code`, which is the same on all nodes. Nodes before 0.10.0 report 0.
+    pub id: u64,
+    /// The code identity of external workers. Empty for a node's own, and if it is unknown.
+    pub code: &'a str,
+    /// Whether they get no jobs from that node.
+    pub only_calls: bool,
+    /// The tool.
+    pub provider: Provider<'a>,
+}
 
 /// A pool on one node that has a tool.
 #[derive(Clone, Copy, Debug)]
@@ -43,19 +89,6 @@ impl Provider<'_> {
     }
 }
 
-/// A tool of a pool on one node.
-#[derive(Clone, Copy, Debug)]
-pub struct KnownTool<'a> {
-    /// The node's id.
-    pub node: u64,
-    /// The pool's description of the tool.
-    pub spec: &'a ToolSpec,
-    /// Who runs the pool's workers.
-    pub kind: PoolKind,
-    /// Whether the pool has a worker now.
-    pub is_served: bool,
-}
-
 /// A pool whose tools are unknown, because its first worker is starting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartingPool {
@@ -78,44 +111,117 @@ impl StartingPool {
     }
 }
 
-impl Pools {
-    /// Read each pool that has a tool: the one called `pool`; empty: all.
-    pub fn providers<T>(&self, tool: &str, pool: &str, read: impl Fn(Provider<'_>) -> T) -> Vec<T> {
-        let provide = |candidate: &Arc<Pool>| {
-            if !pool.is_empty() && candidate.name != pool {
-                return None;
-            }
-            let state = candidate.state();
-            let provider = Provider {
-                spec: state.spec(tool),
-                kind: candidate.kind,
-                journal: state.settings.journal,
-            };
-            (provider.spec.is_some() || state.offers(ANY_TOOL)).then(|| read(provider))
-        };
-        self.all().iter().filter_map(provide).collect()
+/// A pool of this node.
+struct LocalPool<'a> {
+    pool: &'a Pool,
+    state: &'a State,
+}
+
+impl LocalPool<'_> {
+    fn provide<'a>(&self, spec: Option<&'a ToolSpec>) -> Provider<'a> {
+        Provider {
+            spec,
+            kind: self.pool.kind,
+            journal: self.state.settings.journal,
+        }
+    }
+}
+
+impl PoolView for LocalPool<'_> {
+    fn node(&self) -> u64 {
+        self.pool.shared.node_id
     }
 
-    /// Read each tool of each pool, without copying it.
-    pub fn read_tools(&self, mut read: impl FnMut(KnownTool<'_>)) {
-        for pool in self.all().iter() {
-            let state = pool.state();
-            let is_served = state.ready().next().is_some();
-            for spec in state.listed_specs() {
-                read(KnownTool {
-                    node: pool.shared.node_id,
-                    spec,
-                    kind: pool.kind,
-                    is_served,
-                });
-            }
+    fn name(&self) -> &str {
+        &self.pool.name
+    }
+
+    fn kind(&self) -> PoolKind {
+        self.pool.kind
+    }
+
+    fn affinity(&self) -> Option<Affinity> {
+        Some(self.state.settings.affinity)
+    }
+
+    fn specs(&self) -> Box<dyn Iterator<Item = &ToolSpec> + '_> {
+        Box::new(self.state.listed_specs())
+    }
+
+    fn provider(&self, tool: &str) -> Option<Provider<'_>> {
+        let spec = self.state.spec(tool);
+        (spec.is_some() || self.state.offers(ANY_TOOL)).then(|| self.provide(spec))
+    }
+
+    fn has_variants(&self) -> bool {
+        self.state.versions_differ
+    }
+
+    fn read_versions(&self, tool: &str, read: &mut dyn FnMut(ToolVersion<'_>)) {
+        for worker in self.state.versions().filter(|it| it.runs(tool)) {
+            read(ToolVersion {
+                id: worker.version,
+                code: worker.external_code(),
+                only_calls: self.state.is_only_for_calls(worker.version),
+                provider: self.provide(worker.tools.spec(tool)),
+            });
         }
     }
 
-    /// The names of the pools whose tools are known.
-    pub fn with_tools(&self) -> Vec<String> {
-        let name = |pool: &Arc<Pool>| pool.state().started.then(|| pool.name.clone());
-        self.all().iter().filter_map(name).collect()
+    fn codes(&self) -> Vec<String> {
+        let versions = self.state.versions();
+        let versions = versions.filter(|it| !self.state.is_only_for_calls(it.version));
+        let codes = versions
+            .map(|it| it.external_code())
+            .filter(|it| !it.is_empty());
+        codes.map(str::to_owned).collect()
+    }
+
+    fn starting(&self) -> Option<StartingPool> {
+        let settings = &self.state.settings;
+        let is_starting = self.state.is_starting() && !self.pool.shared.stop.is_cancelled();
+        is_starting.then(|| StartingPool {
+            name: self.pool.name.clone(),
+            journal: settings.journal,
+            queue_timeout: Duration::from_millis(settings.queue_timeout_ms),
+        })
+    }
+
+    fn workers(&self) -> Vec<(String, Busy)> {
+        let now = Instant::now();
+        let workers = self
+            .state
+            .ready()
+            .map(|worker| match worker.usable_slots(now) {
+                0 => (worker.id.clone(), Busy::Yes),
+                _ => (worker.id.clone(), Busy::No),
+            });
+        workers.collect()
+    }
+
+    fn is_served(&self) -> bool {
+        self.state.ready().next().is_some()
+    }
+
+    fn load(&self, tool: &str) -> Option<Load> {
+        self.state.load(self.node(), tool, Instant::now())
+    }
+}
+
+impl Pools {
+    /// Calls `read` for each pool, with its lock.
+    pub fn read_pools(&self, mut read: impl FnMut(&dyn PoolView)) {
+        for pool in self.all().iter() {
+            let state = &pool.state();
+            read(&LocalPool { pool, state });
+        }
+    }
+
+    /// Reads the pool with this name, if it runs here.
+    pub fn read_pool<T>(&self, name: &str, read: impl FnOnce(&dyn PoolView) -> T) -> Option<T> {
+        let pool = &self.find(name)?;
+        let state = &pool.state();
+        Some(read(&LocalPool { pool, state }))
     }
 
     /// The node's own pools, each with the names of its tools if they are known.
@@ -137,22 +243,6 @@ impl Pools {
     pub fn changes(&self) -> watch::Receiver<()> {
         self.inner.shared.changed.subscribe()
     }
-
-    /// The pools whose first worker is starting. None while the node stops.
-    pub fn starting(&self) -> Vec<StartingPool> {
-        if self.inner.shared.stop.is_cancelled() {
-            return Vec::new();
-        }
-        let starting = |pool: &Arc<Pool>| {
-            let state = pool.state();
-            state.is_starting().then(|| StartingPool {
-                name: pool.name.clone(),
-                journal: state.settings.journal,
-                queue_timeout: Duration::from_millis(state.settings.queue_timeout_ms),
-            })
-        };
-        self.all().iter().filter_map(starting).collect()
-    }
 }
 
 impl State {
@@ -170,19 +260,23 @@ impl State {
 
     /// Add the tools to the pool's report for other nodes.
     ///
-    /// Without workers, they are reported as disabled. So nodes of all releases prefer the pool's workers on other
+    /// Those that can't run here are reported as disabled. So nodes of all releases prefer the pool's workers on other
     /// nodes, and give none of its calls to an offer. Only single names can be disabled, so [`ANY_TOOL`] is left out
-    /// then.
-    pub(crate) fn report_tools(&self, report: &mut PoolCapacity) {
+    /// without workers.
+    pub(crate) fn report_tools(&self, report: &mut PoolCapacity, now: Instant) {
         report.tools = self.listed_specs().cloned().collect();
-        report.versions = self.code_versions(&report.tools);
         report.tools_ms = self.tools_ms;
         report.starting = self.is_starting();
         if self.workers.is_empty() {
             report.tools.retain(|spec| spec.name != ANY_TOOL);
         }
-        if self.workers.is_empty() || self.has_lost_external_workers() {
-            report.circuits_open = report.tools.iter().map(|spec| spec.name.clone()).collect();
-        }
+        self.report_versions(report);
+        // A wildcard adapter has circuits for names that it doesn't list.
+        let names = report.tools.iter().map(|spec| &spec.name);
+        let names = BTreeSet::from_iter(names.chain(self.circuits(now).map(|(name, _)| name)));
+        let disabled = names
+            .into_iter()
+            .filter(|it| self.usable_slots(it, now).is_err());
+        report.circuits_open = disabled.cloned().collect();
     }
 }

@@ -73,25 +73,27 @@ impl Pools {
             incoming,
         } = applicant;
         let wanted_settings = std::mem::take(&mut hello.settings_json);
+        let name = match kind {
+            PoolKind::Fleet => std::mem::take(&mut hello.pool),
+            _ => std::mem::take(&mut hello.offer),
+        };
         let hello = needed_part(hello, kind);
         let admission = self.inner.offer_admission.lock();
-        self.check_room_for(&hello, kind)?;
+        self.check_room_for(&name, &hello, kind)?;
         let pool = match kind {
-            PoolKind::Fleet => self.fleet_for(&hello, user)?,
-            _ => self.offer_pool(&hello.offer)?,
+            PoolKind::Fleet => self.fleet_for(&name, &hello, user)?,
+            _ => self.offer_pool(&name)?,
         };
         if pool.state().workers.len() >= PROCESSES_MAX {
             return Err(Status::resource_exhausted(format!(
-                "{PROCESSES_MAX} processes already offer tools under {}; hint: use another node",
-                hello.offer
+                "{PROCESSES_MAX} processes already offer tools under {name}; hint: use another node"
             )));
         }
         let connection = Arc::new(Connection::new(pool.shared.new_key(), pool.settings()));
         // Other processes may use the same id.
         let id = format!("{}-{}", hello.worker_id, connection.key);
-        let name = &pool.name;
         tracing::info!(worker = id, pool = name, principal, "process offers tools");
-        let mut worker = Worker::new(connection.clone(), id, hello, Instant::now());
+        let mut worker = Worker::new(connection.clone(), kind, id, hello, Instant::now());
         worker.principal = principal;
         pool.add_worker(worker);
         drop(admission);
@@ -129,15 +131,8 @@ impl Pools {
         }
     }
 
-    /// The code identities of the external workers that take jobs here. `pool` and `tool` select some of them.
-    pub fn external_codes(&self, pool: Option<&str>, tool: Option<&str>) -> Vec<String> {
-        let pools = self.named(pool.unwrap_or_default());
-        let codes = |pool: &Arc<Pool>| Vec::from_iter(pool.state().codes(tool).cloned());
-        pools.iter().flat_map(codes).collect()
-    }
-
     /// Refuse a process whose tools do not fit beside those that are offered already.
-    fn check_room_for(&self, hello: &Hello, kind: PoolKind) -> Result<(), Status> {
+    fn check_room_for(&self, name: &str, hello: &Hello, kind: PoolKind) -> Result<(), Status> {
         let bytes: usize = hello.tools.iter().map(ToolSpec::encoded_len).sum();
         let (mut listed, mut held) = (bytes, bytes);
         for pool in self.all().iter().filter(|pool| pool.kind == kind) {
@@ -149,7 +144,7 @@ impl Pools {
             }
             // An offer lists the tools of one of its processes.
             let largest = sets.iter().map(|set| set.bytes).max().unwrap_or(0);
-            if pool.name != hello.offer {
+            if pool.name != name {
                 listed += largest;
             } else if sets.iter().any(|set| set.specs == hello.tools) {
                 return Ok(());
@@ -214,7 +209,7 @@ fn validate(hello: &Hello) -> Result<(), Status> {
     Ok(())
 }
 
-/// What the node keeps of a hello. The other fields have no limit of size. `offer` becomes the name of its pool.
+/// What the node keeps of a hello. The other fields have no limit of size.
 fn needed_part(mut hello: Hello, kind: PoolKind) -> Hello {
     let is_fleet = kind == PoolKind::Fleet;
     let is_tool = |name: &String| hello.tools.iter().any(|spec| spec.name == *name);
@@ -229,7 +224,6 @@ fn needed_part(mut hello: Hello, kind: PoolKind) -> Hello {
         python_version: shorten(&hello.python_version),
         sdk_version: shorten(&hello.sdk_version),
         worker_id: hello.worker_id,
-        offer: if is_fleet { hello.pool } else { hello.offer },
         tools: hello.tools,
         slots: hello.slots,
         credits: hello.credits,

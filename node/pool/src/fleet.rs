@@ -3,6 +3,7 @@
 //! Their platform supervises them. Where the node would replace one of its own workers, it asks this one to exit.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use serde_json::{Map, Value as Json, json};
 use snakepit_proto::bridge::ToolSpec;
@@ -22,12 +23,18 @@ use crate::settings::PoolSettings;
 
 /// Maximum size of the settings in a hello that are compared, in bytes.
 const SETTINGS_BYTES_MAX: usize = 256 << 10;
+/// From this revision of the protocol on, a worker serves another node while it drains from this one.
+const OVERLAP_SINCE: u32 = 5;
 const STUCK: &str = "a cancelled call did not end within the pool's cancel_grace_ms";
 
 impl Pools {
     /// The fleet that a worker of this user wants to join, if it may.
-    pub(crate) fn fleet_for(&self, hello: &Hello, user: Option<&str>) -> Result<Arc<Pool>, Status> {
-        let name = hello.offer.as_str();
+    pub(crate) fn fleet_for(
+        &self,
+        name: &str,
+        hello: &Hello,
+        user: Option<&str>,
+    ) -> Result<Arc<Pool>, Status> {
         let shown = shorten(name);
         let Some(pool) = self.find(name).filter(|pool| pool.kind == PoolKind::Fleet) else {
             let add = format!(
@@ -108,15 +115,30 @@ impl Pools {
         }
     }
 
-    /// Send the fleets' workers that have no jobs to other nodes. The others would only idle while they drain.
-    pub fn release_idle_fleet_workers(&self) {
+    /// Send the fleets' workers to other nodes. Older ones stay while they have jobs, because they would idle while they drain.
+    pub fn release_fleet_workers(&self) {
         for pool in self.fleets() {
             let state = pool.state();
-            let idle = state.ready().filter(|worker| worker.jobs == 0);
-            let idle: Vec<_> = idle.map(|worker| worker.key()).collect();
+            let movable = state
+                .ready()
+                .filter(|it| it.jobs == 0 || it.hello.revision >= OVERLAP_SINCE);
+            let movable: Vec<_> = movable.map(|worker| worker.key()).collect();
             drop(state);
-            for worker in idle {
+            for worker in movable {
                 pool.drain_worker(worker);
+            }
+        }
+    }
+
+    /// Stop emptying workers for jobs that have started elsewhere or ended. `is_ready` gets a job's id, without the lock of a pool.
+    pub fn check_awaited_suspects(&self, is_ready: impl Fn(&str) -> bool) {
+        for pool in self.fleets() {
+            let job_id = pool
+                .state()
+                .awaited_suspect(Instant::now())
+                .map(str::to_owned);
+            if job_id.is_some_and(|id| !is_ready(&id)) {
+                pool.update(|state| state.stop_emptying(Instant::now()));
             }
         }
     }
@@ -134,11 +156,13 @@ impl Pool {
             self.update(|state| state.send(connection.key, exit));
         };
         let retire = async {
-            let reason = *connection.retire_reason.wait().await;
-            self.meters.recycled(reason);
+            connection.drain_request.wait().await;
+            let reason = connection.retire_reason.get().copied();
+            reason.inspect(|reason| self.meters.recycled(*reason));
             let reason = match reason {
-                RetireReason::Stuck => STUCK.to_owned(),
-                limit => format!("it has reached the pool's limit on {}", limit.as_str()),
+                None => "of `snakepit worker drain`".to_owned(),
+                Some(RetireReason::Stuck) => STUCK.to_owned(),
+                Some(limit) => format!("it has reached the pool's limit on {}", limit.as_str()),
             };
             send_exit(reason, false);
             self.drain_worker(connection.key);

@@ -1,11 +1,11 @@
 //! What a call has in addition if it is an attempt of a job.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use prost::Message as _;
+use snakepit_proto::bridge::Durable;
 use snakepit_proto::worker;
 use tokio::sync::SetOnce;
 
@@ -26,6 +26,24 @@ pub struct JobTerms {
     pub is_exclusive: bool,
     /// Whether an earlier attempt was lost, and the job will run again if this one is.
     pub was_lost: bool,
+    /// For a job that is suspected of crashing its worker: how many equally suspect jobs a worker may run, including this one.
+    /// 0: it runs alone.
+    pub group_max: Option<usize>,
+    /// The [version](crate::ToolVersion::id) from which these terms come. No other may run the job. 0: any.
+    pub version: u64,
+}
+
+/// A tool whose jobs a version could start soon.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JobTool {
+    /// The tool's name.
+    pub name: String,
+    /// Its limits in that version.
+    pub durable: Durable,
+    /// Whether it returns a stream.
+    pub streams: bool,
+    /// Whether other pools and versions should get its jobs first.
+    pub is_last_resort: bool,
 }
 
 impl JobTerms {
@@ -59,10 +77,9 @@ pub struct JobAttempt {
     pub(crate) key: u64,
     pub(crate) description: worker::JobAttempt,
     pub(crate) terms: JobTerms,
-    /// Only workers with one of these code identities may run it. Empty: all.
-    pub(crate) codes: Vec<String>,
     deadline: Mutex<Option<Instant>>,
-    is_loss_excused: AtomicBool,
+    /// If its worker has died: whether the loss is excused, and its next [`JobTerms::group_max`].
+    crash: OnceLock<(bool, Option<usize>)>,
     progress: Mutex<Option<Box<worker::Progress>>>,
     items: OnceLock<Box<dyn ItemSink>>,
     timeout_report: SetOnce<Box<worker::Result>>,
@@ -79,9 +96,8 @@ impl JobAttempt {
             key,
             description,
             terms,
-            codes: Vec::new(),
             deadline: Mutex::default(),
-            is_loss_excused: AtomicBool::new(false),
+            crash: OnceLock::new(),
             progress: Mutex::default(),
             items: OnceLock::new(),
             timeout_report: SetOnce::new(),
@@ -139,14 +155,19 @@ impl JobAttempt {
         deadline
     }
 
-    pub(crate) fn excuse_loss(&self) {
-        self.is_loss_excused.store(true, Ordering::Relaxed);
+    pub(crate) fn record_crash(&self, is_excused: bool, group_max: Option<usize>) {
+        let _ = self.crash.set((is_excused, group_max));
+    }
+
+    /// The [`JobTerms::group_max`] for the job's next attempt, if this one was lost.
+    pub fn next_group_max(&self) -> Option<usize> {
+        self.crash.get().map_or(self.terms.group_max, |it| it.1)
     }
 
     /// Whether its worker has died, but other work there may be the cause. Such a loss must not count towards the job's
     /// limit. The pool separates the suspects until the guilty one runs alone.
     pub fn is_loss_excused(&self) -> bool {
-        self.is_loss_excused.load(Ordering::Relaxed)
+        self.crash.get().is_some_and(|it| it.0)
     }
 
     /// The last item that its tool has yielded.

@@ -8,11 +8,13 @@ use snakepit_proto::worker;
 use tokio::sync::oneshot;
 
 use crate::call::ToolCall;
-use crate::job::{Demand, JobAttempt, JobTerms};
+use crate::catalog::Provider;
+use crate::job::{Demand, JobAttempt, JobTerms, JobTool};
 use crate::kind::PoolKind;
 use crate::pool::Pool;
 use crate::pools::Pools;
-use crate::state::{CallKey, JOB_WAIT_MAX, ResultSender, Ticket};
+use crate::settings::Journal;
+use crate::state::{CallKey, JOB_WAIT_MAX, ResultSender, State, Ticket, ToolSet, Worker};
 
 /// Time between two requests to stop. An attempt may not have reached its worker yet, or the worker may reconnect.
 const STOP_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,6 +26,9 @@ pub struct Reservation {
     pool: Arc<Pool>,
     key: CallKey,
     tool: String,
+    /// Those of the job's version, which outlast its workers here.
+    tools: Arc<ToolSet>,
+    journal: Journal,
     job: Arc<JobAttempt>,
     granted: oneshot::Receiver<()>,
 }
@@ -35,11 +40,30 @@ impl Reservation {
         matches!(granted, Ok(Ok(())))
     }
 
+    /// The job's tool, in the version that will run it.
+    pub fn provider(&self) -> Provider<'_> {
+        Provider {
+            spec: self.tools.spec(&self.tool),
+            kind: self.pool.kind,
+            journal: self.journal,
+        }
+    }
+
+    /// The terms that it was made with.
+    pub fn terms(&self) -> &JobTerms {
+        &self.job.terms
+    }
+
+    /// In a fleet, begin to empty a worker if the job must run alone. Use this after the reservation wasn't granted.
+    pub fn empty_worker(&self) {
+        self.pool
+            .update(|state| state.empty_worker_for(&self.tool, &self.job, Instant::now()));
+    }
+
     /// Let other work use the slot while the job waits for something else. The node takes no other job in its place.
     pub fn free_slot(&self) {
-        let id = &self.job.description.id;
         self.pool
-            .update(|state| state.free_slot(self.key, id, Instant::now()));
+            .update(|state| state.free_slot(self.key, &self.job, Instant::now()));
     }
 
     /// Ask the attempt in this reservation to finish early, until the pool's grace period is over. Returns that period.
@@ -71,9 +95,7 @@ impl Reservation {
 
     /// An attempt that runs in this reservation when it is passed to [`Pools::call`]. Its tool gets `description`.
     pub fn attempt(&self, description: worker::JobAttempt) -> Arc<JobAttempt> {
-        let mut attempt = JobAttempt::new(self.key, description, self.job.terms);
-        attempt.codes.clone_from(&self.job.codes);
-        Arc::new(attempt)
+        Arc::new(JobAttempt::new(self.key, description, self.job.terms))
     }
 }
 
@@ -84,47 +106,59 @@ impl Drop for Reservation {
     }
 }
 
-/// What a pool on this node can do for jobs now.
+/// What one version of a pool on this node can do for jobs now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobRoom {
     /// The name of the pool.
     pub pool: String,
+    /// The [version's id](crate::ToolVersion::id).
+    pub version: u64,
     /// Number of slots that jobs may use, including those that they use now. Those that long calls hold do not count.
     pub slots: usize,
     /// Who runs its workers.
     pub kind: PoolKind,
-    /// The tools whose jobs could start soon, sorted, each with its `running_max`.
-    pub tools: Vec<(String, u32)>,
+    /// The tools whose jobs could start soon, sorted.
+    pub tools: Vec<JobTool>,
+}
+
+impl State {
+    /// The versions that can run jobs now. With strict affinity there are none, because a job must be able to run anywhere.
+    pub(crate) fn job_rooms(&self, now: Instant) -> impl Iterator<Item = JobRoom> {
+        self.versions().filter_map(move |&Worker { version, .. }| {
+            let slots = self.offered_job_slots(version, now);
+            (slots > 0 && !self.settings.affinity.is_strict()).then(|| JobRoom {
+                pool: self.settings.name.clone(),
+                version,
+                slots,
+                kind: self.kind,
+                tools: self.job_tools(version, now),
+            })
+        })
+    }
 }
 
 impl Pools {
-    /// The pools that can run jobs now. Those with strict affinity never do, because a job must be able to run anywhere.
+    /// The versions of the pools that can run jobs now.
     pub fn job_rooms(&self) -> Vec<JobRoom> {
-        let now = Instant::now();
-        let room = |pool: &Arc<Pool>| {
-            let state = pool.state();
-            let slots = state.offered_job_slots(now);
-            (slots > 0 && !state.settings.affinity.is_strict()).then(|| JobRoom {
-                pool: pool.name.clone(),
-                slots,
-                kind: pool.kind,
-                tools: state.job_tools(now),
-            })
-        };
-        self.all().iter().filter_map(room).collect()
+        let (now, mut rooms) = (Instant::now(), Vec::new());
+        for pool in self.all().iter() {
+            rooms.extend(pool.state().job_rooms(now));
+        }
+        rooms
     }
 
-    /// Wait until a pool can take more jobs. Only the end of a job wakes this, so the caller must ask again regularly. Only
-    /// one task may wait.
-    pub async fn job_capacity(&self, pool: &str) -> JobCapacity {
+    /// Wait until a version of a pool can take more jobs. Only the end of a job wakes this, so the caller must ask again
+    /// regularly.
+    pub async fn job_capacity(&self, pool: &str, version: u64) -> JobCapacity {
         let Some(pool) = self.find(pool) else {
             return std::future::pending().await;
         };
         loop {
-            if let Some(capacity) = pool.state().job_capacity(Instant::now()) {
+            let job_left = pool.job_left.notified();
+            if let Some(capacity) = pool.state().job_capacity(version, Instant::now()) {
                 return capacity;
             }
-            pool.job_left.notified().await;
+            job_left.await;
         }
     }
 
@@ -134,25 +168,35 @@ impl Pools {
             .is_some_and(|pool| pool.state().has_free_job_slot(Instant::now()))
     }
 
-    /// Reserve capacity for the job with this id, in a worker with one of these `codes` if there are any. None if the pool does
-    /// not exist.
+    /// Reserve capacity for the job with this id, in a version of a pool. `terms` gets the tool in that version. None if the pool
+    /// or the version has gone.
     pub fn reserve_for_job(
         &self,
-        pool: &str,
+        (pool, version): (&str, u64),
         tool: &str,
         id: String,
-        terms: JobTerms,
-        codes: Vec<String>,
+        terms: impl FnOnce(Provider<'_>) -> JobTerms,
     ) -> Option<Reservation> {
         let pool = self.find(pool)?;
-        let key = pool.state().key_for_job(self.inner.shared.new_key());
+        let state = pool.state();
+        let key = state.key_for_job(self.inner.shared.new_key());
+        let tools = state
+            .versions()
+            .find(|it| it.version == version)?
+            .tools
+            .clone();
+        let journal = state.settings.journal;
+        drop(state);
+        let terms = terms(Provider {
+            spec: tools.spec(tool),
+            kind: pool.kind,
+            journal,
+        });
         let description = worker::JobAttempt {
             id,
             ..Default::default()
         };
-        let mut job = JobAttempt::new(key, description, terms);
-        job.codes = codes;
-        let job = Arc::new(job);
+        let job = Arc::new(JobAttempt::new(key, description, terms));
         let mut call = ToolCall {
             job: Some(job.clone()),
             ..ToolCall::default()
@@ -171,6 +215,8 @@ impl Pools {
             pool,
             key,
             tool: tool.to_owned(),
+            tools,
+            journal,
             job,
             granted,
         })

@@ -3,13 +3,14 @@
 use snakepit_proto::peer::PoolCapacity;
 
 /// Who runs a pool's workers. If several pools have a tool, later kinds take precedence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PoolKind {
     /// External processes of any user, for as long as they are connected.
     Offer,
     /// External processes of the user `served_by`.
     Fleet,
     /// The node.
+    #[default]
     Managed,
 }
 

@@ -63,14 +63,14 @@ mod throttle;
 
 pub use call::{
     Assigned, Assignment, CallContext, CallOutcome, CallResult, ChainLink, Elsewhere, Load,
-    PoolReadiness, ToolCall, ValueSource,
+    Obstacle, PoolReadiness, ToolCall, ValueSource,
 };
-pub use catalog::{KnownTool, Provider, StartingPool};
+pub use catalog::{PoolView, Provider, StartingPool, ToolVersion};
 pub use check_worker::CheckWorker;
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};
 pub use external::Applicant;
-pub use job::{Demand, ItemSink, JobAttempt, JobTerms};
+pub use job::{Demand, ItemSink, JobAttempt, JobTerms, JobTool};
 pub use job_rooms::{JobRoom, Reservation};
 pub use kind::PoolKind;
 pub use pool::standby::{Standby, StartFailure, Supply};
@@ -79,9 +79,9 @@ pub use reads::Reads;
 pub use selection::WaitPermit;
 pub use settings::{Affinity, Concurrency, Journal, PoolSettings, STOP_GRACE_DEFAULT, Start};
 pub use settings_struct::out_of_range;
-pub use state::issuer_of_token;
 #[cfg(feature = "model")]
 pub use state::model::node as model;
+pub use state::{EMPTYING_MAX, issuer_of_token};
 pub use status::{Busy, Control};
 pub use stream::messages::PROTOCOL;
 pub use stream::outgoing::Outgoing;

@@ -255,7 +255,7 @@ impl Pools {
 
     /// How long a new call of a quick tool would wait in a pool. None if the tool is not quick, or the wait is unknown.
     pub fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration> {
-        self.find(pool)?.state().quick_wait(tool)
+        self.find(pool)?.state().quick_wait(tool, Instant::now())
     }
 
     /// Take back the links of a chain that wait at a worker. They fail with [`CallError::NoneFree`].

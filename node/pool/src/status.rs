@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::{cluster, peer};
 
-use crate::call::{Elsewhere, Load, PoolReadiness};
+use crate::call::{Elsewhere, Load, Obstacle, PoolReadiness};
 use crate::child::{Child, IdleState};
 use crate::error::CallError;
 use crate::kind::PoolKind;
@@ -17,7 +17,7 @@ use crate::pools::Pools;
 use crate::reasons::KillReason;
 use crate::settings::{Affinity, PoolSettings};
 use crate::state::circuit::Circuit;
-use crate::state::{State, Worker};
+use crate::state::{Standing, State, Worker};
 
 impl Pools {
     /// The pool with this name, if it runs here.
@@ -44,16 +44,6 @@ impl Pools {
     /// A pool's affinity. None if the pool does not run here.
     pub fn affinity(&self, pool: &str) -> Option<Affinity> {
         Some(self.find(pool)?.settings().affinity)
-    }
-
-    /// A pool's workers that accept calls, and whether each has a free slot.
-    pub fn serving_workers(&self, pool: &str) -> Vec<(String, bool)> {
-        let Some(pool) = self.find(pool) else {
-            return Vec::new();
-        };
-        let state = pool.state();
-        let worker = |worker: &Worker| (worker.id.clone(), worker.free() > 0);
-        state.ready().map(worker).collect()
     }
 
     /// How many workers of a pool are ready, and how many more are expected.
@@ -140,12 +130,13 @@ impl Pools {
     pub fn control(&self, action: Control, worker_id: &str, pool: &str) -> Vec<String> {
         let is_selected = |id: &str| worker_id.is_empty() || id == worker_id;
         let mut affected = Vec::new();
-        // The node cannot replace external processes.
-        for pool in self
-            .named(pool)
-            .iter()
-            .filter(|pool| !pool.kind.is_external())
-        {
+        // The node cannot replace external processes. A fleet's platform replaces a worker that has drained.
+        let is_controlled = |pool: &&Arc<Pool>| match pool.kind {
+            PoolKind::Managed => true,
+            PoolKind::Fleet => matches!(action, Control::Drain) && !worker_id.is_empty(),
+            PoolKind::Offer => false,
+        };
+        for pool in self.named(pool).iter().filter(is_controlled) {
             affected.extend(pool.renew(|status| {
                 let is_renewed = match action {
                     Control::Restart => true,
@@ -169,14 +160,6 @@ impl Pools {
         affected
     }
 
-    /// The load of each pool that offers a tool.
-    pub fn loads(&self, tool: &str) -> Vec<Load> {
-        let now = Instant::now();
-        let node = self.inner.shared.node_id;
-        let load = |pool: &Arc<Pool>| pool.state().load(node, pool.kind, tool, now);
-        self.all().iter().filter_map(load).collect()
-    }
-
     /// Refuse waiting calls, so that they run on other nodes. `free_slots` returns the number of free slots there for a
     /// pool and a tool. It is called without the lock of the pool.
     pub fn give_back(&self, free_slots: impl Fn(&str, &str) -> usize) {
@@ -196,11 +179,11 @@ impl Pools {
         }
     }
 
-    /// Tell each pool how the tools that raise in its workers fare on other nodes. `elsewhere` gets a pool and a tool, and is
+    /// Tell each pool how the tools that raise or are blocked in its workers fare on other nodes. `elsewhere` gets a pool and a tool, and is
     /// called without the lock of the pool.
     pub fn observe(&self, elsewhere: impl Fn(&str, &str) -> Elsewhere) {
         for pool in self.all().iter() {
-            let tools = pool.state().raising_tools().into_iter();
+            let tools = pool.state().troubled_tools().into_iter();
             let reports = tools.map(|tool| (tool.clone(), elsewhere(&pool.name, &tool)));
             let reports = reports.collect();
             pool.update(|state| state.observe(reports, Instant::now()));
@@ -212,7 +195,7 @@ impl Pools {
         let now = Instant::now();
         let worker = |worker: &Worker| peer::WorkerCapacity {
             id: worker.id.clone(),
-            free: count(worker.free()),
+            free: count(worker.usable_slots(now)),
             tainted: worker.tainted(now),
             slots: count(worker.slots),
         };
@@ -221,12 +204,11 @@ impl Pools {
             let mut report = peer::PoolCapacity {
                 name: pool.name.clone(),
                 slots: count(state.slots()),
-                free: count(state.free()),
+                free: count(state.free(now)),
                 queued: count(state.queued()),
                 running: count(state.running()),
                 affinity: state.settings.affinity.name().to_owned(),
                 workers: state.ready().map(worker).collect(),
-                circuits_open: state.open_circuits(now).cloned().collect(),
                 offer: pool.kind.is_external(),
                 fleet: pool.kind == PoolKind::Fleet,
                 only_calls: state.takes_only_calls(),
@@ -235,10 +217,7 @@ impl Pools {
                 health: state.tool_health(now).collect(),
                 ..Default::default()
             };
-            let is_ejected = |tool: &String| state.usable_slots(tool, now).is_none();
-            let ejected = state.raising_tools().into_iter().filter(is_ejected);
-            report.circuits_open.extend(ejected);
-            state.report_tools(&mut report);
+            state.report_tools(&mut report, now);
             report
         };
         self.all().iter().map(capacity).collect()
@@ -296,21 +275,18 @@ snakepit_machine::text_enum! {
 
 impl State {
     /// The load for a tool, if the pool offers it.
-    pub(crate) fn load(&self, node: u64, kind: PoolKind, tool: &str, now: Instant) -> Option<Load> {
+    pub(crate) fn load(&self, node: u64, tool: &str, now: Instant) -> Option<Load> {
         let (exact, free) = (self.offers(tool), self.usable_slots(tool, now));
         (exact || self.offers(ANY_TOOL)).then(|| Load {
             node,
             pool: self.settings.name.clone(),
-            kind,
+            kind: self.kind,
             only_calls: self.takes_only_calls(),
             exact,
             slots: count(self.slots()),
             free: count(free.unwrap_or(0)),
             waiting: count(self.queued()),
-            circuit_open: self.slots() == 0
-                || self.has_lost_external_workers()
-                || free.is_none()
-                || self.open_circuits(now).any(|name| name == tool),
+            obstacle: free.err(),
         })
     }
 }
@@ -425,6 +401,7 @@ fn place_status(pool: &Pool, child: &Child, now: Instant) -> cluster::Worker {
     };
     let tainted_until = status.tainted_until(now);
     let problem = status.problem.as_ref();
+    let current = worker.map_or_else(idle, |worker| worker_status(&state, worker, now));
     cluster::Worker {
         id: status.worker_id.clone(),
         pid: status.pid,
@@ -432,10 +409,10 @@ fn place_status(pool: &Pool, child: &Child, now: Instant) -> cluster::Worker {
         restarts: status.restarts,
         generation: status.generation,
         tainted_ms: tainted_until.map_or(0, |until| ms(until - now)),
-        problem: problem.map_or_else(String::new, |problem| problem.reason.clone()),
+        problem: problem.map_or(&current.problem, |it| &it.reason).clone(),
         problem_age_ms: problem.map_or(0, |problem| ms(now - problem.occurred_at)),
         place: count(child.index),
-        ..worker.map_or_else(idle, |worker| worker_status(&state, worker, now))
+        ..current
     }
 }
 
@@ -447,28 +424,37 @@ fn external_status(pool: &State, worker: &Worker, now: Instant) -> cluster::Work
     if worker.is_secondary() {
         status.secondary_of = format!("{}-", hello.worker_id);
     }
-    if worker.is_silent() {
-        status.problem = "it sends no heartbeats, so other workers get its work".into();
-    }
     status
 }
 
 /// What a pool knows about a connected worker.
 fn worker_status(pool: &State, worker: &Worker, now: Instant) -> cluster::Worker {
-    let state = if worker.draining {
-        "draining"
-    } else if worker.reconnecting {
-        "reconnecting"
-    } else if worker.tainted(now) {
-        "tainted"
-    } else if worker.running() > 0 {
+    let activity = if worker.running() > 0 {
         "busy"
     } else {
         "ready"
     };
+    let (state, problem) = match worker.standing(now) {
+        Standing::Unusable(Obstacle::Draining) => ("draining", ""),
+        Standing::Unusable(Obstacle::Reconnecting) => ("reconnecting", ""),
+        Standing::Unusable(Obstacle::Silent) => (
+            "silent",
+            "it sends no heartbeats, so other workers get its work",
+        ),
+        Standing::Unusable(Obstacle::Isolating | Obstacle::Emptying) => {
+            ("busy", "it is set aside for a job that may crash it")
+        }
+        Standing::LastResort(Obstacle::Tainted) => ("tainted", ""),
+        _ if !worker.blocked_tools.is_empty() => (
+            activity,
+            "its event loop is blocked, so other workers get its async work",
+        ),
+        _ => (activity, ""),
+    };
     cluster::Worker {
         id: worker.id.clone(),
         state: state.to_owned(),
+        problem: problem.to_owned(),
         calls: worker.calls,
         running: count(worker.running()),
         rss_bytes: worker.rss_bytes,
@@ -477,7 +463,7 @@ fn worker_status(pool: &State, worker: &Worker, now: Instant) -> cluster::Worker
         gil: worker.hello.gil,
         code: worker.hello.code.clone(),
         principal: worker.principal.clone(),
-        failing_tools: pool.failing_tools(worker),
+        failing_tools: pool.failing_tools(worker, now),
         ..cluster::Worker::default()
     }
 }

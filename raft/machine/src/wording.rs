@@ -21,6 +21,11 @@ pub const WAITS_FOR_RATE: &str = "waits for the rate limit";
 pub const DISCARDED_AFTER_CONFLICT: &str =
     "another caller changed what the tool had read, so its changes were discarded";
 
+/// Begins the reason of a lost job that may have crashed its worker. The size of its group follows.
+const SUSPECT: &str = "crash suspect, ";
+const ALONE: &str = "alone";
+const PER_WORKER: &str = " per worker";
+
 /// What messages say before the name of a limit. Elsewhere, such a name can be that of a variable.
 const BEFORE_LIMIT: [&str; 8] = [
     "the limit ",
@@ -65,6 +70,23 @@ pub fn is_kill_by_node(problem: &str) -> bool {
 /// Whether a job was postponed because of a conflict, and not at its tool's request. The event only has this text.
 pub fn is_postponed_by_conflict(reason: &str) -> bool {
     reason == DISCARDED_AFTER_CONFLICT
+}
+
+/// The reason of a lost job, with how many equally suspect jobs a worker may run from now on. With 0, it must run alone.
+pub fn with_suspect_group(group_max: Option<usize>, reason: &str) -> String {
+    match group_max {
+        None => reason.to_owned(),
+        Some(0) => format!("{SUSPECT}{ALONE}: {reason}"),
+        Some(count) => format!("{SUSPECT}{count}{PER_WORKER}: {reason}"),
+    }
+}
+
+/// That number. A job's row has only this text, and can't get another field.
+pub fn suspect_group(reason: &str) -> Option<usize> {
+    match reason.strip_prefix(SUSPECT)?.split_once(": ")?.0 {
+        ALONE => Some(0),
+        group => group.strip_suffix(PER_WORKER)?.parse().ok(),
+    }
 }
 
 /// The name of the setting whose limit an error reports. Only for the kinds `invalid` and `exhausted`.

@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use snakepit_machine::JobRows as _;
-use snakepit_pool::{Load, Pools};
+use snakepit_pool::{PoolView, Pools};
 use snakepit_proto::worker::Progress;
 use tokio_util::sync::CancellationToken;
 
@@ -95,9 +95,9 @@ impl Dispatcher {
 
     /// How many queued calls of a tool should move. If this node can't run them, even another node's queue is better.
     fn room_elsewhere(&self, pool: &str, tool: &str) -> usize {
-        let can_run = |load: &Load| load.pool == pool && load.slots > 0 && !load.circuit_open;
-        let can_any_run = |loads: Vec<Load>| loads.iter().any(can_run);
-        match !can_any_run(self.pools.loads(tool)) && can_any_run(self.peers.loads(tool)) {
+        let can_run = |view: &dyn PoolView| view.load(tool)?.can_run().then(|| view.node());
+        let nodes = self.catalog.collect_from(pool, can_run);
+        match !nodes.is_empty() && !nodes.contains(&self.replica.id()) {
             true => usize::MAX,
             false => self.peers.free_slots(pool, Some(tool)),
         }

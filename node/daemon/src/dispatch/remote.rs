@@ -6,17 +6,19 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::{StreamExt as _, stream};
 use snakepit_machine::Principal;
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use snakepit_proto::peer;
+use tonic::Status;
 
 use super::journal::reads::{
     attach_reads, attach_stream_reads, extract_reads, extract_stream_reads,
 };
 use super::journal::stream_worker::{extract_worker, prepend_worker_chunk};
 use super::{Dispatcher, strip_return_value};
-use crate::failure::Failure;
+use crate::failure::{ErrorKind, Failure, error_kind, maybe_done};
 use crate::messages::convert::ResponseStream;
 
 impl Dispatcher {
@@ -39,11 +41,34 @@ impl Dispatcher {
         result.map_err(Failure::Remote)
     }
 
-    /// Starts a stream on a suitable worker of any node. Once it has started, it is never retried.
+    /// Starts a stream on a suitable worker of any node. Once its tool has started, it is never retried. But if the worker
+    /// rejects the arguments, each other version gets a try.
     pub(crate) async fn start_stream(
-        &self,
+        self: &Arc<Self>,
         call: &ToolCall,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
+        let mut chunks = self.start_version(call).await?;
+        let mut others = self.catalog.for_other_versions(call, "");
+        if others.is_empty() {
+            return Ok(chunks);
+        }
+        let this = self.clone();
+        let accepted = async move {
+            loop {
+                let first = chunks.next().await;
+                let Some(call) = others.pop().filter(|_| is_rejection(&first)) else {
+                    let rest = first.is_some().then_some(chunks);
+                    return stream::iter(first).chain(stream::iter(rest).flatten());
+                };
+                chunks = this.start_version(&call).await.unwrap_or_else(|failure| {
+                    Box::pin(stream::iter([Err(this.replica.status(failure))]))
+                });
+            }
+        };
+        Ok(Box::pin(stream::once(accepted).flatten()))
+    }
+
+    async fn start_version(&self, call: &ToolCall) -> Result<ResponseStream<ToolChunk>, Failure> {
         let run = |node, call| self.stream_on(node, call);
         Ok(self.run_with_retries(call, None, run).await?.0)
     }
@@ -98,6 +123,12 @@ impl Dispatcher {
     }
 }
 
+/// Whether the first item of a stream says that the worker has rejected the arguments.
+fn is_rejection(first: &Option<Result<ToolChunk, Status>>) -> bool {
+    matches!(first, Some(Err(status))
+        if error_kind(status) == Some(ErrorKind::Tool) && maybe_done(status) == Some(false))
+}
+
 /// Decodes a forwarded call.
 fn from_peer(call: peer::RoutedCall) -> Result<ToolCall, Failure> {
     let request = call
@@ -120,6 +151,7 @@ fn from_peer(call: peer::RoutedCall) -> Result<ToolCall, Failure> {
         origin: call.origin,
         pool: call.pool,
         worker: call.worker,
+        version: call.version,
         refuse_if_busy: call.refuse_if_busy,
         may_move: call.may_move,
         // The node that accepted the call handles the key.
@@ -151,6 +183,7 @@ fn to_peer(call: ToolCall) -> peer::RoutedCall {
         tracestate: call.tracestate,
         pool: call.pool,
         worker: call.worker,
+        version: call.version,
         refuse_if_busy: call.refuse_if_busy,
         may_move: call.may_move,
         note_reads: call.reads.is_some(),

@@ -12,7 +12,7 @@ use snakepit_pool::{CallError, CallErrorKind, CallResult, Load, PoolSettings, To
 use super::Dispatcher;
 use super::lost_inputs::Losses;
 use crate::failure::{ErrorKind, Failure, error_kind, maybe_done, status_after_lost_attempt};
-use crate::tools::placement::{History, Placement, Target, place};
+use crate::tools::placement::{History, Placement, Target, WorkerDirectory as _, place};
 
 /// The fraction of a backoff delay that is random.
 const JITTER_FRACTION: f64 = 0.25;
@@ -247,8 +247,9 @@ impl Dispatcher {
     }
 
     fn is_available_elsewhere(&self, call: &ToolCall, failed_node: u64) -> bool {
-        let is_usable = |load: &Load| load.node != failed_node && !load.circuit_open;
-        call.session_id().is_empty() && self.peers.loads(call.tool()).iter().any(is_usable)
+        let is_other = |node| node != failed_node && node != self.replica.id();
+        let is_usable = |load: &Load| is_other(load.node) && load.can_run();
+        call.session_id().is_empty() && self.catalog.loads(call.tool()).iter().any(is_usable)
     }
 
     /// If the call failed because its bound worker has exited, removes the binding. Returns whether it did.

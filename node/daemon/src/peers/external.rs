@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use snakepit_proto::peer::{CodeVersion, PoolCapacity};
-use snakepit_proto::tools::ANY_TOOL;
+use snakepit_proto::peer::PoolCapacity;
 
 use super::{POLL_INTERVAL, Peer, Peers};
 use crate::locks::Locked as _;
@@ -23,28 +22,8 @@ impl Peers {
         }
     }
 
-    /// The code identities of all external workers that take jobs on other nodes.
-    pub fn all_external_codes(&self) -> Vec<String> {
-        self.read_pools(|_, _, pool| Vec::from_iter(pool.versions.iter().map(|it| it.code.clone())))
-    }
-
-    /// Those of one pool on one node that have a tool.
-    pub fn external_codes(&self, node: u64, name: &str, tool: &str) -> Vec<String> {
-        let codes = self.find_pool(|id, _, pool| {
-            if id != node || pool.name != name {
-                return None;
-            }
-            let index_of = |tool: &str| pool.tools.iter().position(|spec| spec.name == tool);
-            let index = u32::try_from(index_of(tool).or_else(|| index_of(ANY_TOOL))?).ok()?;
-            let has_tool = |version: &&CodeVersion| !version.missing_tools.contains(&index);
-            let versions = pool.versions.iter().filter(has_tool);
-            Some(versions.map(|version| version.code.clone()).collect())
-        });
-        codes.unwrap_or_default()
-    }
-
     /// Maps `read` over the reports of a fleet.
     pub fn read_fleet<T>(&self, name: &str, read: impl Fn(&PoolCapacity) -> T) -> Vec<T> {
-        self.read_pools(|_, _, pool| (pool.fleet && pool.name == name).then(|| read(pool)))
+        self.read_reports(|_, _, pool| (pool.fleet && pool.name == name).then(|| read(pool)))
     }
 }

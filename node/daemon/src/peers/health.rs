@@ -1,33 +1,28 @@
 //! Summarizes how a pool's tools and workers fare on the other nodes.
 
-use snakepit_pool::Elsewhere;
-use snakepit_proto::peer::{CapacityResponse, PoolCapacity};
+use snakepit_pool::{Elsewhere, PoolView as _};
+use snakepit_proto::peer::CapacityResponse;
 
-use super::{Peers, provides_tool};
+use super::Peers;
+use super::view::ReportedPool;
 use crate::locks::Locked as _;
-
-/// The free slots of a pool that a tool can use.
-pub(super) fn free_for(pool: &PoolCapacity, tool: &str) -> u32 {
-    let health = pool.health.iter().find(|it| it.tool == tool);
-    pool.free
-        .saturating_sub(health.map_or(0, |it| it.ejected_slots))
-}
 
 impl Peers {
     /// How a tool fares in a pool. Only nodes for which `takes_work` holds count as having workers.
     pub fn elsewhere(&self, name: &str, tool: &str, takes_work: impl Fn(u64) -> bool) -> Elsewhere {
         let mut sum = Elsewhere::default();
-        self.read_pools(|node, load, pool| {
-            if pool.name == name && provides_tool(pool, tool) {
+        self.read_reports(|node, peer, pool| {
+            let view = ReportedPool { node, peer, pool };
+            if let Some(load) = (pool.name == name).then(|| view.load(tool)).flatten() {
                 let health = pool.health.iter().find(|it| it.tool == tool);
-                let has_worker = load.is_ready()
+                let has_worker = peer.is_ready()
                     && takes_work(node)
-                    && !pool.workers.is_empty()
-                    && pool.circuits_open.iter().all(|open| open != tool)
+                    && view.is_served()
+                    && load.can_run()
                     && health.is_none_or(|it| !it.is_failing);
                 sum.successes += health.map_or(0, |it| it.successes);
                 sum.has_worker |= has_worker;
-                sum.has_free_slot |= has_worker && free_for(pool, tool) > 0;
+                sum.has_free_slot |= has_worker && load.free > 0;
             }
             None::<()>
         });

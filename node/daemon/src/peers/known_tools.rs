@@ -10,15 +10,17 @@ use snakepit_proto::peer::CapacityResponse;
 pub(crate) fn omit_if_known(report: &mut CapacityResponse, known_digest: u64) {
     let mut hasher = DefaultHasher::new();
     for pool in &report.pools {
-        (&pool.name, pool.tools.len()).hash(&mut hasher);
-        for spec in &pool.tools {
+        (&pool.name, pool.tools.len(), pool.tool_variants.len()).hash(&mut hasher);
+        for spec in pool.tools.iter().chain(&pool.tool_variants) {
             spec.encode_to_vec().hash(&mut hasher);
         }
     }
     // 0 is reserved for older releases, which send no digest.
     report.tools_digest = hasher.finish().max(1);
     if report.tools_digest == known_digest {
-        report.pools.iter_mut().for_each(|pool| pool.tools.clear());
+        for pool in &mut report.pools {
+            (pool.tools, pool.tool_variants) = Default::default();
+        }
     }
 }
 
@@ -26,7 +28,7 @@ pub(crate) fn omit_if_known(report: &mut CapacityResponse, known_digest: u64) {
 pub(super) fn restore(report: &mut CapacityResponse, previous: CapacityResponse) {
     if report.tools_digest != 0 && report.tools_digest == previous.tools_digest {
         for (pool, previous) in report.pools.iter_mut().zip(previous.pools) {
-            pool.tools = previous.tools;
+            (pool.tools, pool.tool_variants) = (previous.tools, previous.tool_variants);
         }
     }
 }
@@ -45,6 +47,7 @@ mod tests {
         }];
         let mut report = CapacityResponse {
             pools: vec![PoolCapacity {
+                tool_variants: tools.clone(),
                 tools,
                 ..PoolCapacity::default()
             }],

@@ -6,7 +6,8 @@
 //! | `requests` | Short requests about keys, releases and calls |
 //! | `items` | Streams a job's items from the node that runs it |
 //! | `health` | Summarizes how a pool's tools and workers fare on the other nodes |
-//! | `external` | The code and the tools of external workers on the other nodes |
+//! | `view` | Presents a reported pool like one of this node |
+//! | `external` | Waits for and reads the reports about external workers |
 //! | `known_tools` | Omits unchanged tool specs from load reports |
 
 mod external;
@@ -15,6 +16,7 @@ mod items;
 
 pub(crate) mod known_tools;
 mod requests;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -22,7 +24,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt};
-use snakepit_pool::{Affinity, Busy, Journal, KnownTool, Load, PoolKind, Provider, StartingPool};
+use snakepit_pool::PoolView as _;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk, ToolSpec};
 use snakepit_proto::headers;
 use snakepit_proto::peer::calls_client::CallsClient;
@@ -41,6 +43,7 @@ use tonic::{Code, Status};
 
 pub(crate) use self::requests::KEYS_PER_REQUEST_MAX;
 use self::requests::with_timeout;
+use self::view::ReportedPool;
 use crate::failure::{ErrorKind, status_with_metadata, unavailable};
 use crate::locks::Locked as _;
 use crate::tasks;
@@ -237,7 +240,7 @@ impl Peers {
     }
 
     /// Calls `read` with the last report of each pool on the other nodes, and collects the results.
-    fn read_pools<T: IntoIterator>(
+    fn read_reports<T: IntoIterator>(
         &self,
         mut read: impl FnMut(u64, &PeerLoad, &PoolCapacity) -> T,
     ) -> Vec<T::Item> {
@@ -250,78 +253,30 @@ impl Peers {
         results
     }
 
-    /// Like [`Self::read_pools`], but only returns the first result.
-    fn find_pool<T>(
-        &self,
-        read: impl FnMut(u64, &PeerLoad, &PoolCapacity) -> Option<T>,
-    ) -> Option<T> {
-        self.read_pools(read).into_iter().next()
-    }
-
     /// Counts a pool's free slots on the other nodes. Excludes nodes where calls are queued for the pool, and nodes
     /// that are unready or can't run `tool`.
     pub fn free_slots(&self, name: &str, tool: Option<&str>) -> usize {
-        let free_slots = self.read_pools(|_, load, pool| {
-            let can_run = |tool| {
-                provides_tool(pool, tool) && pool.circuits_open.iter().all(|open| open != tool)
-            };
-            let is_usable = load.is_ready()
-                && pool.name == name
-                && pool.queued == 0
-                && tool.is_none_or(can_run);
-            let free = tool.map_or(pool.free, |tool| health::free_for(pool, tool));
-            is_usable.then(|| free.saturating_sub(load.calls_since_poll) as usize)
-        });
-        free_slots.into_iter().sum()
-    }
-
-    /// Visits every tool of every pool on the other nodes, without cloning.
-    pub fn read_tools(&self, mut read: impl FnMut(KnownTool<'_>)) {
-        self.read_pools(|node, _, pool| {
-            for spec in &pool.tools {
-                read(KnownTool {
-                    node,
-                    spec,
-                    kind: PoolKind::of_report(pool),
-                    is_served: pool.slots > 0,
-                });
+        let free_slots = self.read_reports(|node, peer, pool| {
+            if !peer.is_ready() || pool.name != name || pool.queued > 0 {
+                return None;
             }
-            None::<()>
+            let Some(tool) = tool else {
+                return Some(pool.free.saturating_sub(peer.calls_since_poll));
+            };
+            let load = ReportedPool { node, peer, pool }.load(tool)?;
+            load.can_run().then_some(load.free)
         });
-    }
-
-    /// Maps `read` over the pools on other nodes that provide `tool`. A nonempty `name` selects only that pool.
-    pub fn providers<T>(&self, tool: &str, name: &str, read: impl Fn(Provider<'_>) -> T) -> Vec<T> {
-        self.read_pools(|_, _, pool| {
-            let is_selected = (name.is_empty() || pool.name == name) && provides_tool(pool, tool);
-            is_selected.then(|| {
-                read(Provider {
-                    spec: pool.tools.iter().find(|spec| spec.name == tool),
-                    kind: PoolKind::of_report(pool),
-                    journal: Journal::from_name(&pool.journal).unwrap_or_default(),
-                })
-            })
-        })
-    }
-
-    /// Returns the pools whose first worker is still starting on another node.
-    pub fn starting(&self) -> Vec<StartingPool> {
-        self.read_pools(|_, _, pool| StartingPool::of_report(pool))
-    }
-
-    /// Returns the names of the pools for which another node reports tools.
-    pub fn with_tools(&self) -> Vec<String> {
-        self.read_pools(|_, _, pool| (!pool.tools.is_empty()).then(|| pool.name.clone()))
+        free_slots.into_iter().map(|free| free as usize).sum()
     }
 
     /// Returns the other nodes' pools, excluding those of external workers, and whether each has a worker there.
     pub fn served_pools(&self) -> Vec<(String, bool)> {
-        self.read_pools(|_, _, pool| (!pool.offer).then(|| (pool.name.clone(), pool.slots > 0)))
+        self.read_reports(|_, _, pool| (!pool.offer).then(|| (pool.name.clone(), pool.slots > 0)))
     }
 
     /// The pools in which calls are queued on other nodes.
     pub fn pools_with_queues(&self) -> Vec<String> {
-        self.read_pools(|_, _, pool| (pool.queued > 0).then(|| pool.name.clone()))
+        self.read_reports(|_, _, pool| (pool.queued > 0).then(|| pool.name.clone()))
     }
 
     /// Waits until no other node is draining. Each check waits for fresh reports, because several nodes may be stopped
@@ -350,49 +305,6 @@ impl Peers {
         let peer = self.peer(node).ok()?;
         let load = peer.load.locked();
         Some(load.report.as_ref()?.web_address.clone())
-    }
-
-    /// Returns the load of the other nodes' pools that provide `tool`, based on their last reports and the calls sent
-    /// since.
-    pub fn loads(&self, tool: &str) -> Vec<Load> {
-        self.read_pools(|node, load, pool| {
-            let free = health::free_for(pool, tool);
-            provides_tool(pool, tool).then(|| Load {
-                node,
-                pool: pool.name.clone(),
-                kind: PoolKind::of_report(pool),
-                only_calls: pool.only_calls,
-                exact: pool.tools.iter().any(|spec| spec.name == tool),
-                slots: pool.slots,
-                free: free.saturating_sub(load.calls_since_poll),
-                waiting: pool.queued + load.calls_since_poll.saturating_sub(free),
-                circuit_open: pool.circuits_open.iter().any(|name| name == tool),
-            })
-        })
-    }
-
-    /// Returns the first node that runs a pool.
-    pub fn node_with_pool(&self, name: &str) -> Option<u64> {
-        self.find_pool(|node, _, pool| (pool.name == name).then_some(node))
-    }
-
-    /// A pool's affinity, from the first node that reports it.
-    pub fn affinity(&self, name: &str) -> Option<Affinity> {
-        self.find_pool(|_, _, it| Affinity::from_name(&it.affinity).filter(|_| it.name == name))
-    }
-
-    /// Returns a pool's workers on the other nodes: node id, worker id, and whether the worker is busy.
-    pub fn workers(&self, name: &str) -> Vec<(u64, String, Busy)> {
-        self.read_pools(|node, load, pool| {
-            let busy_state = |worker: &WorkerCapacity| match load.worker_calls.get(&worker.id) {
-                Some(calls) if *calls >= worker.slots.max(1) => Busy::Yes,
-                _ if worker.free > 0 => Busy::No,
-                _ => Busy::Perhaps,
-            };
-            let workers = pool.workers.iter().filter(|_| pool.name == name);
-            let workers = workers.map(|worker| (node, worker.id.clone(), busy_state(worker)));
-            workers.collect::<Vec<_>>()
-        })
     }
 
     /// Marks a pool as full until the next report, because its node rejected a call as busy.

@@ -9,9 +9,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::wording::without_hint;
+use snakepit_machine::wording::{with_suspect_group, without_hint};
 use snakepit_machine::{Event, JobRow, JobRows as _, OPEN_EPOCH, Payload, RowsExt as _};
-use snakepit_pool::{CallError, JobAttempt, PoolKind, Provider, Reservation, ToolCall};
+use snakepit_pool::{CallError, JobAttempt, PoolKind, Reservation, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::values::any_from_json;
 use snakepit_proto::worker;
@@ -54,7 +54,14 @@ impl JobExecutor {
             {
                 Err(Stop::Postponed(reason))
             }
-            result => result,
+            Err(stop) => Err(stop),
+            Ok(mut outcome) => {
+                outcome.retry_delay_ms = reservation
+                    .provider()
+                    .durable()
+                    .and_then(|it| it.retry_delay_ms);
+                Ok(outcome)
+            }
         }
     }
 
@@ -92,7 +99,7 @@ impl JobExecutor {
         let request = std::mem::take(&mut call.request);
         call.request.session_id.clone_from(&request.session_id);
         call.request.tool_name.clone_from(&request.tool_name);
-        if self.has_lost_its_workflow(attempt) {
+        if self.has_lost_its_workflow(attempt, reservation) {
             let reason = "blocked: the job has a journal, but its tool is no longer a @workflow; hint: roll back";
             return Ok(AttemptOutcome::blocked(call, reason));
         }
@@ -117,8 +124,7 @@ impl JobExecutor {
                 }
                 let code = response.code.clone();
                 let mut outcome = AttemptOutcome::from_response(call, response);
-                let pool = self.pools.kind(&attempt.job.pool);
-                if pool != Some(PoolKind::Managed) {
+                if reservation.provider().kind.is_external() {
                     Box::pin(self.hand_over(&attempt.job.row, &code, &mut outcome)).await;
                 }
                 Ok(outcome.with_permit(permit, uses_prefetch))
@@ -145,9 +151,15 @@ impl JobExecutor {
                 Ok(AttemptOutcome::from_error(call, error, reason))
             }
             Err(failure) if failure.maybe_done() => {
-                match (call.job.as_ref(), lost_attempt(&failure, attempt)) {
+                let group_max = call.job.as_ref().and_then(|job| job.next_group_max());
+                match (
+                    call.job.as_ref(),
+                    lost_attempt(&failure, attempt, group_max),
+                ) {
                     (Some(job), _) if job.is_loss_excused() => {
-                        Err(Stop::Interrupted(without_hint(&failure.to_string()).into()))
+                        let reason =
+                            with_suspect_group(group_max, without_hint(&failure.to_string()));
+                        Err(Stop::Interrupted(reason))
                     }
                     // Return an outcome instead of a `Stop`, because only a committed outcome can store the tool's last
                     // output.
@@ -172,10 +184,7 @@ impl JobExecutor {
         reservation: &Reservation,
     ) -> Infallible {
         let row = &attempt.job.row;
-        let marks = self
-            .pools
-            .providers(&row.tool, &attempt.job.pool, is_workflow);
-        if marks.contains(&false) {
+        if !is_workflow(reservation.provider()) {
             return std::future::pending().await;
         }
         let replica = &self.replica;
@@ -193,20 +202,17 @@ impl JobExecutor {
     }
 
     /// Workers check this too, but not those of 0.5.0, which would repeat the job's first step.
-    fn has_lost_its_workflow(&self, attempt: &Attempt) -> bool {
-        let (row, pool) = (&attempt.job.row, &attempt.job.pool);
+    fn has_lost_its_workflow(&self, attempt: &Attempt, reservation: &Reservation) -> bool {
+        let (row, tool) = (&attempt.job.row, reservation.provider());
         let workflow = self
             .replica
             .state
             .rows()
             .workflow(&row.session_id, &row.name);
         matches!(workflow, Ok(Some(_)))
-            // A fleet has no such workers, but may have older ones in which the tool still is a workflow.
-            && self.pools.kind(pool) != Some(PoolKind::Fleet)
-            && self
-                .pools
-                .providers(&row.tool, pool, is_workflow)
-                .contains(&false)
+            // A fleet has no such workers, and may have others in which the tool still is a workflow.
+            && tool.kind != PoolKind::Fleet
+            && !is_workflow(tool)
     }
 
     /// Builds the call for an attempt. Also returns whether its variables can be prefetched, and whether its tool is a
@@ -225,24 +231,13 @@ impl JobExecutor {
         }
         let mut request = self.load_request(row).await?;
         let mut optional_arguments = std::mem::take(&mut request.parameters_if_declared);
-        let read = |provider: Provider<'_>| {
-            let parameters = provider.spec.iter().flat_map(|spec| &spec.parameters);
-            let names = parameters.map(|parameter| &parameter.name);
-            let declared_names = names
-                .filter(|name| optional_arguments.contains_key(*name))
-                .cloned();
-
-            let yields = provider.spec.is_some_and(ToolSpec::yields);
-            (
-                declared_names.collect::<Vec<_>>(),
-                supports_prefetch(provider),
-                yields,
-            )
-        };
-        let tool_info = self.pools.providers(&row.tool, pool, read).pop();
-        let (declared_names, uses_prefetch, yields) = tool_info.unwrap_or_default();
-        let take_argument = |name| optional_arguments.remove_entry(name);
-        for (name, value) in declared_names.iter().filter_map(take_argument) {
+        let tool = reservation.provider();
+        let (uses_prefetch, yields) = (
+            supports_prefetch(tool),
+            tool.spec.is_some_and(ToolSpec::yields),
+        );
+        let parameters = tool.spec.iter().flat_map(|spec| &spec.parameters);
+        for (name, value) in parameters.filter_map(|it| optional_arguments.remove_entry(&it.name)) {
             warnings::warn_shared_option(&row.tool, &name);
             request.parameters.entry(name).or_insert(value);
         }

@@ -12,7 +12,7 @@ use snakepit_machine::{
 use snakepit_proto::hex;
 use snakepit_storage::StateStore;
 
-use super::handover::{tried_codes, untried_codes};
+use super::handover::{has_untried_code, tried_codes};
 use crate::failure::Failure;
 use crate::replica::events::event_at;
 use crate::tools::Catalog;
@@ -30,10 +30,8 @@ pub(super) async fn run_sweeper(catalog: Arc<Catalog>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let is_leader = replica.group.status().leader == Some(replica.id());
-        let codes = is_leader.then(|| {
-            let local = catalog.pools.external_codes(None, None).into_iter();
-            BTreeSet::from_iter(local.chain(catalog.peers.all_external_codes()))
-        });
+        let codes =
+            is_leader.then(|| BTreeSet::from_iter(catalog.collect_from("", |pool| pool.codes())));
         let current = (replica.state.head().position, codes);
         if current == swept {
             continue;
@@ -101,7 +99,7 @@ fn has_other_code(
     };
     let mut tried = tried_codes(job);
     tried.insert(attempt.code.clone());
-    let has_external = !untried_codes(catalog, job, &tried).is_empty();
+    let has_external = has_untried_code(catalog, job, &tried);
     // The node has blocked it, without asking a worker.
     if attempt.code.is_empty() {
         return Ok(releases.last_ended > job.position || (has_external && is_new_code));

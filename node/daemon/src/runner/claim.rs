@@ -1,5 +1,6 @@
 //! Decides which jobs this node claims, and the rules for their attempts: the timeout, the number of retries, and
-//! whether a lost attempt may run again. Options given at submit override the tool's defaults.
+//! whether a lost attempt may run again. They come from the version of the tool that will run the attempt, and options given at
+//! submit override them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -7,10 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use snakepit_machine::stored::JobOptions;
-use snakepit_machine::{JOB_RETRIES_MAX, JobEnding, JobRules};
-use snakepit_pool::{JobRoom, JobTerms, PoolKind, Pools, Provider};
-use snakepit_proto::bridge::ToolSpec;
-use snakepit_proto::session::Submit;
+use snakepit_machine::wording::suspect_group;
+use snakepit_machine::{JOB_RETRIES_MAX, JobEnding, JobRules, Rate};
+use snakepit_pool::{EMPTYING_MAX, JobRoom, JobTerms, JobTool, PoolKind, Pools, Provider};
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_raft::{PoolOffer, ReadyJob, Start, ToolOffer};
 use snakepit_schedule::cron;
@@ -19,13 +19,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::JobExecutor;
 use super::handover::tried_codes;
+use super::preference::{Fit, is_retry};
 use crate::failure::Failure;
-use crate::jobs::{Parameters, arguments};
+use crate::jobs::Parameters;
 use crate::locks::Locked as _;
 use crate::peers::REPORT_AGE_MAX;
 use crate::tasks;
 use crate::tools::placement::candidates;
-use crate::tools::rate_limit;
+use crate::tools::{Version, view_of};
 
 /// The default timeout of an attempt.
 const DEFAULT_TIMEOUT_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -43,7 +44,7 @@ impl JobExecutor {
             .collect()
     }
 
-    /// Describes which jobs a pool can take. A `JobRoom` is the pool's capacity for jobs.
+    /// Describes which jobs a version of a pool can take. A `JobRoom` is the pool's capacity for jobs.
     fn build_offer(&self, capacity: JobRoom) -> PoolOffer {
         let pool = capacity.pool;
         // Apply the placement rules of direct calls to jobs too. Otherwise, an external process could take the jobs of
@@ -56,15 +57,13 @@ impl JobExecutor {
         let is_default = |tool: &str| {
             is_candidate(tool, "") && !self.may_belong_to_idle_pool(tool, capacity.kind)
         };
-        let rate_of = |tool: &str| self.pools.providers(tool, &pool, rate_limit).pop();
-        let only_streams = |tool: Provider<'_>| tool.spec.is_some_and(|spec| spec.only_streams());
-        let streams = |tool: &str| self.pools.providers(tool, &pool, only_streams) == [true];
-        let offer = |(name, running_max): (String, u32)| ToolOffer {
-            is_default: !capacity.kind.is_external() || is_default(&name),
-            rate: rate_of(&name).flatten(),
-            streams: streams(&name),
-            name,
-            running_max,
+        let offer = |tool: JobTool| ToolOffer {
+            is_default: !capacity.kind.is_external() || is_default(&tool.name),
+            running_max: tool.durable.running_max,
+            rate: Rate::new(tool.durable.rate_runs, tool.durable.rate_window_ms),
+            streams: tool.streams,
+            is_last_resort: tool.is_last_resort,
+            name: tool.name,
         };
         let mut tools: Vec<_> = capacity.tools.into_iter().map(offer).collect();
         if tools.iter().any(|tool| tool.name == ANY_TOOL) {
@@ -76,13 +75,12 @@ impl JobExecutor {
             tools.extend(other_tools.into_iter().map(|name| ToolOffer {
                 is_default: is_default(&name),
                 name,
-                running_max: 0,
-                rate: None,
-                streams: false,
+                ..ToolOffer::default()
             }));
         }
         PoolOffer {
             name: pool,
+            version: capacity.version,
             slots: u32::try_from(capacity.slots).unwrap_or(u32::MAX),
             tools,
         }
@@ -104,63 +102,91 @@ impl JobExecutor {
             || !self.catalog.starting_pools("").is_empty()
     }
 
-    /// The rules for a job's attempt, or `None` if the pool no longer has the tool.
-    fn job_rules(&self, job: &ReadyJob) -> Option<JobRules> {
-        let read = |provider: Provider<'_>| merge_rules(&provider, &job.row.options);
-        self.pools.providers(&job.row.tool, &job.pool, read).pop()
-    }
-
-    pub(super) fn reservation_terms(&self, job: &ReadyJob) -> Option<JobTerms> {
-        let rules = self.job_rules(job)?;
-        Some(JobTerms {
-            timeout: Duration::from_millis(rules.timeout_ms),
-            is_repeatable: rules.repeatable,
-            is_exclusive: job.row.serial || rules.running_max > 0 || !job.may_start_late(),
-            was_lost: rules.repeatable && job.row.losses > 0,
-        })
-    }
-
-    /// Whether this pool's version of a tool would reject the arguments of a job, but another version accepts them. This
-    /// happens during a rolling deployment.
-    async fn needs_other_version(&self, job: &ReadyJob) -> bool {
+    /// The rules for a job's attempt, or why its version leaves the job to others, as in a rolling update.
+    async fn rules_if_suited(&self, job: &ReadyJob) -> Result<JobRules, Start> {
         let row = &job.row;
-        // What workers have answered counts more than a prediction from their schemas.
-        if !tried_codes(row).is_empty() {
-            let wanted = self.codes_to_try(row);
-            let local = self.pools.external_codes(Some(&job.pool), Some(&row.tool));
-            return !wanted.is_empty() && !local.iter().any(|code| wanted.contains(code));
+        let is_own = |node, pool: &str, id| {
+            node == self.replica.id() && pool == job.pool && id == job.version
+        };
+        let rules = |tool: Provider<'_>| merge_rules(&tool, &row.options);
+        let versions = self.catalog.versions(&row.tool, &row.pool, rules);
+        let own = versions.iter().find(|it| is_own(it.node, &it.pool, it.id));
+        let rules = own.ok_or(Start::Skip)?.value;
+        if view_of(job.version, &versions) != 0 {
+            Box::pin(self.check_is_preferred(job)).await?;
         }
-        let read = |provider: Provider<'_>| provider.spec.cloned();
-        let Some(Some(local_spec)) = self.pools.providers(&row.tool, &job.pool, read).pop() else {
-            return false;
-        };
-        let differs = |spec: &&ToolSpec| spec.input_schema_json != local_spec.input_schema_json;
-        let read =
-            |provider: Provider<'_>| provider.spec.filter(differs).map(Parameters::from_spec);
-        let other_versions = self.catalog.read_providers(&row.tool, &row.pool, read);
-        let other_versions: Vec<_> = other_versions.flatten().collect();
-        // A node's spec is only that of its newest worker, so external workers with different code get a try instead.
-        if other_versions.is_empty() || self.catalog.external_codes(&row.tool, &row.pool).len() > 1
-        {
-            return false;
+        // The code that has asked for this retry may be so new that its node hasn't reported it yet.
+        if !rules.repeatable && is_retry(row) && !self.knows_code_of_last_attempt(job) {
+            return Err(Start::Skip);
         }
-        // Its arguments can't be loaded yet.
-        if job.is_new() {
-            return true;
+        Ok(rules)
+    }
+
+    async fn check_is_preferred(&self, job: &ReadyJob) -> Result<(), Start> {
+        let row = &job.row;
+        let read = |tool: Provider<'_>| {
+            (
+                merge_rules(&tool, &row.options).repeatable,
+                tool.spec.cloned(),
+            )
+        };
+        let mut versions = self.catalog.versions(&row.tool, &row.pool, read);
+        let view = view_of(job.version, &versions);
+        versions.retain(Version::takes_job);
+        let schemas = versions
+            .iter()
+            .map(|it| Some(&it.value.1.as_ref()?.input_schema_json));
+        let arguments = match BTreeSet::from_iter(schemas).len() {
+            0 | 1 => None,
+            // Its arguments can't be loaded yet, so it doesn't start eagerly.
+            _ if job.is_new() => return Err(Start::Skip),
+            _ => self.transactions.jobs.load_arguments(row).await.ok(),
+        };
+        let tried = tried_codes(row);
+        let fit = |version: &Version<(bool, Option<_>)>| {
+            let (is_repeatable, spec) = &version.value;
+            let mismatch = |arguments| {
+                Parameters::from_spec(spec.as_ref()?)?
+                    .find_mismatch(arguments, !row.without_session)
+            };
+            Fit {
+                is_repeatable: *is_repeatable,
+                // Nothing could record that a worker without a code identity has had its try.
+                was_tried: tried.contains(&version.code)
+                    || (!tried.is_empty() && version.code.is_empty()),
+                mismatches: arguments.as_ref().and_then(mismatch).is_some(),
+            }
+        };
+        match versions.iter().find(|it| it.id == job.version).map(fit) {
+            Some(own) if own.yields_to(versions.iter().map(fit), is_retry(row)) => {
+                Err(Start::Unsuited(view))
+            }
+            _ => Ok(()),
         }
-        let Ok(request) = self.load_request(row).await else {
-            return false;
-        };
-        let submit = Submit {
-            parameters: request.parameters,
-            binary_parameters: request.binary_parameters,
-            parameters_if_declared: request.parameters_if_declared,
-            ..Submit::default()
-        };
-        let accepts = |version: &Option<Parameters>| {
-            arguments::check(&submit, !row.without_session, version.as_slice()).is_ok()
-        };
-        !accepts(&Parameters::from_spec(&local_spec)) && other_versions.iter().any(accepts)
+    }
+
+    fn knows_code_of_last_attempt(&self, job: &ReadyJob) -> bool {
+        let age_ms = self
+            .replica
+            .group
+            .now_ms()
+            .saturating_sub(job.row.started_ms);
+        Duration::from_millis(age_ms) >= REPORT_AGE_MAX && self.catalog.peers.have_all_been_polled()
+    }
+
+    /// Whether this node may empty a worker for a job that must run alone. If all did, the whole fleet could stand still. They
+    /// take turns, because a node's workers may be unable to run the job, or busy for hours.
+    pub(super) fn is_turn_to_empty(&self, job: &ReadyJob) -> bool {
+        let versions = self.catalog.versions(&job.row.tool, &job.row.pool, |_| ());
+        let nodes = BTreeSet::from_iter(
+            versions
+                .iter()
+                .filter(|it| it.takes_job())
+                .map(|it| it.node),
+        );
+        let round = u128::from(self.replica.group.now_ms()) / EMPTYING_MAX.as_millis();
+        let turn = round.checked_rem(nodes.len() as u128);
+        turn.and_then(|turn| nodes.iter().nth(turn as usize)) == Some(&self.replica.id())
     }
 
     fn would_take_last_worker(&self, job: &ReadyJob) -> bool {
@@ -195,12 +221,11 @@ impl JobExecutor {
         if let Some(reason) = jobs.reason_to_deny_start(&row.user, &row.session_id)? {
             return Ok(Start::Cancel(reason));
         }
-        let Some(rules) = self.job_rules(job) else {
-            return Ok(Start::Skip);
+        let rules = match self.rules_if_suited(job).await {
+            Ok(_) if self.would_take_last_worker(job) => return Ok(Start::Skip),
+            Ok(rules) => rules,
+            Err(declined) => return Ok(declined),
         };
-        if self.would_take_last_worker(job) || self.needs_other_version(job).await {
-            return Ok(Start::Skip);
-        }
         let next_ms = match row.cron.as_str() {
             "" => 0,
             // If this node doesn't know the time zone, leave the job to another node. Claiming it without a next run
@@ -212,8 +237,21 @@ impl JobExecutor {
     }
 }
 
+/// What the pool must know to schedule a job in this version of its tool.
+pub(super) fn reservation_terms(job: &ReadyJob, tool: Provider<'_>) -> JobTerms {
+    let (row, rules) = (&job.row, merge_rules(&tool, &job.row.options));
+    JobTerms {
+        timeout: Duration::from_millis(rules.timeout_ms),
+        is_repeatable: rules.repeatable,
+        is_exclusive: row.serial || rules.running_max > 0 || !job.may_start_late(),
+        was_lost: rules.repeatable && row.losses > 0,
+        group_max: row.ending.as_ref().and_then(|it| suspect_group(&it.reason)),
+        version: job.version,
+    }
+}
+
 /// Combines a job's options with the defaults of its tool.
-fn merge_rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
+pub(super) fn merge_rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
     let durable = tool.durable().unwrap_or_default();
     let retries = JOB_RETRIES_MAX.min(options.retries.unwrap_or(durable.retries));
     let is_marked = tool.mark("idempotent") == Some("true");

@@ -52,7 +52,7 @@ impl JobExecutor {
         // This node will never be able to commit. Give up explicitly, because the leader keeps the attempt alive as
         // long as it gets heartbeats.
         if let Err(failure) = self.check_can_commit() {
-            return Ending::Stop(lost_attempt(&failure, attempt));
+            return Ending::Stop(lost_attempt(&failure, attempt, None));
         }
         outcome.check_size(self.replica.settings.limits.value_bytes_max);
         loop {

@@ -7,10 +7,13 @@
 use std::collections::BTreeSet;
 
 use snakepit_machine::{JobRow, Suspension, is_code};
+use snakepit_pool::Provider;
 
 use super::JobExecutor;
+use super::claim::merge_rules;
 use super::outcome::AttemptOutcome;
-use crate::tools::Catalog;
+use super::preference::{Fit, is_retry};
+use crate::tools::{Catalog, Version};
 
 const TRIED: &str = "tried with code ";
 const BLOCKED: &str = "blocked: ";
@@ -36,26 +39,21 @@ fn describe(tried: &BTreeSet<String>, reason: &str) -> String {
     format!("{TRIED}{codes}: {reason}")
 }
 
-/// The connected versions that have the job's tool, and may still get a try.
-pub(super) fn untried_codes(
-    catalog: &Catalog,
-    job: &JobRow,
-    tried: &BTreeSet<String>,
-) -> Vec<String> {
-    let mut codes = Vec::from_iter(catalog.external_codes(&job.tool, &job.pool));
-    codes.retain(|code| tried.len() < TRIES_MAX && !tried.contains(code));
-    codes
+/// Whether a connected version should get a try before any of those that have had one.
+pub(super) fn has_untried_code(catalog: &Catalog, job: &JobRow, tried: &BTreeSet<String>) -> bool {
+    let is_repeatable = |tool: Provider<'_>| merge_rules(&tool, &job.options).repeatable;
+    let mut versions = catalog.versions(&job.tool, &job.pool, is_repeatable);
+    versions.retain(|it| it.takes_job() && !it.code.is_empty());
+    let fits = versions.iter().map(|it: &Version<bool>| Fit {
+        is_repeatable: it.value,
+        was_tried: tried.contains(&it.code),
+        mismatches: false,
+    });
+    let is_preferred = |fit: Fit| !fit.was_tried && !fit.yields_to(fits.clone(), is_retry(job));
+    tried.len() < TRIES_MAX && fits.clone().any(is_preferred)
 }
 
 impl JobExecutor {
-    /// The versions that should run a job's next attempt. Empty means any.
-    pub(super) fn codes_to_try(&self, job: &JobRow) -> Vec<String> {
-        match tried_codes(job) {
-            tried if tried.is_empty() => Vec::new(),
-            tried => untried_codes(&self.catalog, job, &tried),
-        }
-    }
-
     /// Changes the outcome of an attempt that an external worker with this code could not run, if other code may be able to.
     pub(super) async fn hand_over(&self, job: &JobRow, code: &str, outcome: &mut AttemptOutcome) {
         let error = outcome
@@ -71,7 +69,7 @@ impl JobExecutor {
         // A workflow may stay blocked through any number of updates.
         let mut tried = &tried_codes(job) & &self.catalog.external_codes(&job.tool, &job.pool);
         tried.insert(code.to_owned());
-        let find_other_code = || !untried_codes(&self.catalog, job, &tried).is_empty();
+        let find_other_code = || has_untried_code(&self.catalog, job, &tried);
         if !find_other_code() {
             // The job may have been submitted because new code has just connected to another node.
             let peers = &self.catalog.peers;

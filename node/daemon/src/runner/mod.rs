@@ -7,6 +7,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `claim` | Decides which jobs this node takes, with which timeout and how many retries |
+//! | `preference` | Decides which versions of a tool should run a job |
 //! | `attempt` | Runs the tool once |
 //! | `slot_waits` | Lets a workflow keep its slot through short waits |
 //! | `items` | Buffers the values that a tool yields, for streaming clients |
@@ -29,6 +30,7 @@ mod handover;
 mod items;
 mod metrics;
 mod outcome;
+mod preference;
 mod provisional_serial;
 mod retry;
 mod schedules;
@@ -44,13 +46,13 @@ use snakepit_raft::{Attempt, Ending, PoolOffer, ReadyJob, Runner, Start, Stop, W
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::claim::KnownTools;
+use self::claim::{KnownTools, reservation_terms};
 pub(crate) use self::items::{ItemBuffers, yielded_items};
 use self::outcome::AttemptOutcome;
 use crate::dispatch::Dispatcher;
 use crate::replica::Replica;
 use crate::tasks;
-use crate::tools::Catalog;
+use crate::tools::{Catalog, view_of};
 use crate::transactions::Transactions;
 
 /// Runs job attempts on this node's workers, on behalf of the Raft group's [`Runner`].
@@ -103,15 +105,23 @@ fn is_workflow(tool: Provider<'_>) -> bool {
     tool.mark("snakepit.workflow") == Some("true")
 }
 
-struct Reservation(snakepit_pool::Reservation);
+struct Reservation {
+    slot: snakepit_pool::Reservation,
+    /// Whether this is the node that empties a worker for the job.
+    empties_worker: bool,
+}
 
 impl snakepit_raft::Reservation for Reservation {
     async fn granted(&mut self) -> bool {
-        self.0.granted().await
+        let is_granted = self.slot.granted().await;
+        if !is_granted && self.empties_worker {
+            self.slot.empty_worker();
+        }
+        is_granted
     }
 
     fn free_slot(&mut self) {
-        self.0.free_slot();
+        self.slot.free_slot();
     }
 }
 
@@ -123,8 +133,12 @@ impl Workers for JobExecutor {
         self.pool_offers()
     }
 
-    async fn capacity(&self, pool: &str) -> JobCapacity {
-        self.pools.job_capacity(pool).await
+    fn view(&self, version: u64, tool: &str) -> u64 {
+        view_of(version, &self.catalog.versions(tool, "", |_| ()))
+    }
+
+    async fn capacity(&self, pool: &str, version: u64) -> JobCapacity {
+        self.pools.job_capacity(pool, version).await
     }
 
     fn has_free_slot(&self, pool: &str) -> bool {
@@ -132,16 +146,14 @@ impl Workers for JobExecutor {
     }
 
     fn reserve(&self, job: &ReadyJob) -> Option<Reservation> {
-        let (row, terms) = (&job.row, self.reservation_terms(job)?);
-        self.pools
-            .reserve_for_job(
-                &job.pool,
-                &row.tool,
-                row.id(),
-                terms,
-                self.codes_to_try(row),
-            )
-            .map(Reservation)
+        let (row, terms) = (&job.row, |tool: Provider<'_>| reservation_terms(job, tool));
+        let slot =
+            self.pools
+                .reserve_for_job((&job.pool, job.version), &row.tool, row.id(), terms)?;
+        Some(Reservation {
+            empties_worker: slot.terms().group_max == Some(0) && self.is_turn_to_empty(job),
+            slot,
+        })
     }
 
     async fn rules(&self, job: &ReadyJob) -> Start {
@@ -156,7 +168,7 @@ impl Workers for JobExecutor {
         attempt: &Attempt,
         reservation: &mut Reservation,
     ) -> Result<AttemptOutcome, Stop> {
-        let reservation = &reservation.0;
+        let reservation = &reservation.slot;
         let overdue = async {
             attempt.stopped.cancelled().await;
             reservation.stop().await

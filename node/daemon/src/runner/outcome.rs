@@ -26,6 +26,8 @@ pub(super) struct AttemptOutcome {
     pub(super) has_conflict: bool,
     /// Whether the worker has rejected the arguments, and one with other code gets the job.
     pub(super) is_handed_over: bool,
+    /// The delay before the first retry, according to the version of the tool that ran.
+    pub(super) retry_delay_ms: Option<u64>,
     /// Why the run failed, if the result doesn't say.
     pub(super) reason: String,
     /// The step whose exception has failed a workflow. The names of steps are never encrypted.
@@ -84,6 +86,7 @@ impl AttemptOutcome {
             is_outdated: std::mem::take(&mut response.outdated),
             has_conflict: false,
             is_handed_over: false,
+            retry_delay_ms: None,
             failed_step: response.metadata.remove("snakepit.failed_step"),
             result: Ok(response),
             reason: String::new(),

@@ -15,11 +15,13 @@
 use std::time::Duration;
 
 use snakepit_machine::stored::JobPostponed;
-use snakepit_machine::wording::{DISCARDED_AFTER_CONFLICT, is_postponed_by_conflict, without_hint};
+use snakepit_machine::wording::{
+    DISCARDED_AFTER_CONFLICT, is_postponed_by_conflict, with_suspect_group, without_hint,
+};
 use snakepit_machine::{
     EndAttempt, JobRow, PACING_SINCE, Payload, Postponement, Rejection, RejectionKind,
 };
-use snakepit_pool::{CallError, Provider};
+use snakepit_pool::CallError;
 use snakepit_raft::{Attempt, Ending, Stop};
 use snakepit_storage::StateStore;
 
@@ -61,7 +63,8 @@ impl JobExecutor {
             &attempt.job.row,
             LoggedOutcome::from_result(&outcome.result),
         );
-        let initial_delay_ms = self.retry_delay_ms(attempt);
+        let declared_ms = row.options.retry_delay_ms.or(outcome.retry_delay_ms);
+        let initial_delay_ms = declared_ms.unwrap_or(RETRY_DELAY_MS);
         let mut decision = EndAttempt {
             call_id: attempt.call_id.clone(),
             outcome: logged_outcome.as_str().to_owned(),
@@ -94,17 +97,6 @@ impl JobExecutor {
             EndAttempt::LATER.clone_into(&mut decision.outcome);
         }
         decision
-    }
-
-    /// The delay before the first retry: from the submit, else from the tool, else the default.
-    fn retry_delay_ms(&self, attempt: &Attempt) -> u64 {
-        let job = &attempt.job;
-        let tool_default = || {
-            let read = |provider: Provider<'_>| provider.durable()?.retry_delay_ms;
-            self.pools.providers(&job.row.tool, &job.pool, read).pop()?
-        };
-        let delay_ms = job.row.options.retry_delay_ms.or_else(tool_default);
-        delay_ms.unwrap_or(RETRY_DELAY_MS)
     }
 
     /// How many times in a row the job was requeued without starting, up to [`QUICK_REQUEUES_MAX`].
@@ -237,8 +229,8 @@ fn is_requeue(postponed: &JobPostponed) -> bool {
     Postponement::from_name(&postponed.why) == Some(Postponement::Returned)
 }
 
-/// Ends an attempt whose tool may have run, but whose result is lost.
-pub(super) fn lost_attempt(failure: &Failure, attempt: &Attempt) -> Stop {
+/// Ends an attempt whose tool may have run, but whose result is lost. `group_max` is set if the job may have crashed its worker.
+pub(super) fn lost_attempt(failure: &Failure, attempt: &Attempt, group_max: Option<usize>) -> Stop {
     let message = failure.to_string();
     let cause = without_hint(&message);
     let losses = attempt.job.row.losses + 1;
@@ -250,7 +242,7 @@ pub(super) fn lost_attempt(failure: &Failure, attempt: &Attempt) -> Stop {
         (true, true) => format!(
             "the job was lost {losses} times: {cause}; hint: see snakepit worker ls --wide, and then use snakepit job retry --skip-risky"
         ),
-        (true, false) => cause.to_owned(),
+        (true, false) => with_suspect_group(group_max, cause),
     })
 }
 

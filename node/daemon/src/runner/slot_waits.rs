@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_machine::JobRows as _;
-use snakepit_pool::{Demand, PoolKind, Provider, Reservation};
+use snakepit_pool::{Demand, PoolKind, Reservation};
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_raft::ReadyJob;
 use tokio::sync::Notify;
@@ -23,13 +23,12 @@ impl JobExecutor {
         job: &ReadyJob,
         reservation: &Reservation,
     ) -> Option<Arc<Notify>> {
-        let tool = &job.row.tool;
+        let tool = reservation.provider();
         // The worker of an offer shares its slots among all nodes.
-        let is_eligible =
-            |provider: Provider<'_>| provider.kind != PoolKind::Offer && is_workflow(provider);
+        let is_eligible = tool.kind != PoolKind::Offer && is_workflow(tool);
         // A rate limit counts attempts, so it also paces the rounds of a loop.
         if job.rate.is_some()
-            || self.pools.providers(tool, &job.pool, is_eligible).pop() != Some(true)
+            || !is_eligible
             || self.with_demand(|demand| reservation.is_slot_needed(demand))
         {
             return None;

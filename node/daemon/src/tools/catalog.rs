@@ -4,16 +4,15 @@
 //! pools that would receive the call (see `placement`), so an external process can't override a tool of a real pool.
 //! Throughout this module, an empty `pool` argument means any pool.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use snakepit_machine::{PoolRow, Rate};
-use snakepit_pool::{Journal, KnownTool, PoolKind, Provider, StartingPool, ToolCall};
+use snakepit_pool::{Journal, PoolKind, PoolView, Provider, StartingPool, ToolCall};
 use snakepit_proto::bridge::ToolSpec;
 
 use super::Catalog;
-use super::placement::candidates;
 use crate::failure::Failure;
 
 /// How often to poll pools that are starting.
@@ -31,33 +30,55 @@ pub(crate) struct ListedTool {
 }
 
 impl Catalog {
-    /// Applies `read` to each pool that is eligible for a call of the tool, starting with this node's.
+    /// Calls `read` for each pool of each node, starting with this node's. It must not use the catalog.
+    pub(crate) fn read_pools(&self, mut read: impl FnMut(&dyn PoolView)) {
+        self.pools.read_pools(&mut read);
+        self.peers.read_pools(read);
+    }
+
+    /// Collects what `read` returns for a pool on each node.
+    pub(crate) fn collect_from<T: IntoIterator>(
+        &self,
+        pool: &str,
+        read: impl Fn(&dyn PoolView) -> T,
+    ) -> Vec<T::Item> {
+        let mut results = Vec::new();
+        self.read_pools(|view| {
+            if pool.is_empty() || view.name() == pool {
+                results.extend(read(view));
+            }
+        });
+        results
+    }
+
+    /// Applies `read` to the tool in each pool that is eligible for its calls, starting with this node's. A pool's newest version
+    /// comes first, and then any others that its workers have.
     pub(crate) fn read_providers<T>(
         &self,
         tool: &str,
         pool: &str,
         read: impl Fn(Provider<'_>) -> T,
     ) -> impl Iterator<Item = T> {
-        let read = |provider: Provider<'_>| (provider.priority(), read(provider));
-        let mut results = self.pools.providers(tool, pool, read);
-        results.extend(self.peers.providers(tool, pool, read));
+        let mut results = Vec::new();
+        self.read_pools(|view| {
+            let is_selected = pool.is_empty() || view.name() == pool;
+            let Some(newest) = is_selected.then(|| view.provider(tool)).flatten() else {
+                return;
+            };
+            results.push((newest.priority(), read(newest)));
+            if view.has_variants() {
+                view.read_versions(tool, &mut |version| {
+                    if version.provider.spec != newest.spec {
+                        results.push((newest.priority(), read(version.provider)));
+                    }
+                });
+            }
+        });
         let highest_priority = results.iter().map(|(priority, _)| *priority).max();
         let results = results.into_iter();
         results.filter_map(move |(priority, value)| {
             (Some(priority) == highest_priority).then_some(value)
         })
-    }
-
-    /// The code identities of the external workers that could run a job of the tool.
-    pub(crate) fn external_codes(&self, tool: &str, pool: &str) -> BTreeSet<String> {
-        let mut codes = BTreeSet::new();
-        for load in candidates(self, tool, pool) {
-            codes.extend(match load.node == self.replica.id() {
-                true => self.pools.external_codes(Some(&load.pool), Some(tool)),
-                false => self.peers.external_codes(load.node, &load.pool, tool),
-            });
-        }
-        codes
     }
 
     /// The tool's spec in each eligible pool, or `None` for a wildcard adapter, which accepts any tool name.
@@ -124,37 +145,36 @@ impl Catalog {
     /// All tools, sorted by name. `copy` extracts the parts of a spec that the caller needs.
     pub(crate) fn tools(&self, copy: impl Fn(&ToolSpec) -> ToolSpec) -> Vec<ListedTool> {
         let mut tools: BTreeMap<String, ListedTool> = BTreeMap::new();
-        let mut add = |known: KnownTool<'_>| {
-            let tool = tools.entry(known.spec.name.clone());
-            let tool = tool.or_insert_with(|| ListedTool {
-                spec: copy(known.spec),
-                kind: known.kind,
-                nodes: Vec::new(),
-            });
-            if known.kind > tool.kind {
-                (tool.spec, tool.kind) = (copy(known.spec), known.kind);
+        self.read_pools(|pool| {
+            let (kind, node) = (pool.kind(), pool.node());
+            for spec in pool.specs() {
+                let tool = tools.entry(spec.name.clone());
+                let tool = tool.or_insert_with(|| ListedTool {
+                    spec: copy(spec),
+                    kind,
+                    nodes: Vec::new(),
+                });
+                if kind > tool.kind {
+                    (tool.spec, tool.kind) = (copy(spec), kind);
+                }
+                if pool.is_served()
+                    && let Err(index) = tool.nodes.binary_search(&node)
+                {
+                    tool.nodes.insert(index, node);
+                }
             }
-            if known.is_served
-                && let Err(index) = tool.nodes.binary_search(&known.node)
-            {
-                tool.nodes.insert(index, known.node);
-            }
-        };
-        self.pools.read_tools(&mut add);
-        self.peers.read_tools(&mut add);
+        });
         tools.into_values().collect()
     }
 
     /// The pools whose tools are still unknown because they are starting, this node's first.
     pub(crate) fn starting_pools(&self, pool: &str) -> Vec<StartingPool> {
-        let mut starting = self.pools.starting();
-        starting.extend(self.peers.starting());
-        starting.retain(|starting| pool.is_empty() || starting.name == pool);
+        let mut starting = self.collect_from(pool, |pool| pool.starting());
         // Once a pool has reported its tools on one node, assume the same tools on the others.
-        if !starting.is_empty() {
-            let pools_with_tools = [self.pools.with_tools(), self.peers.with_tools()].concat();
-            starting.retain(|pool| !pools_with_tools.contains(&pool.name));
-        }
+        starting.retain(|it| {
+            self.collect_from(&it.name, |pool| pool.specs().next().map(drop))
+                .is_empty()
+        });
         starting
     }
 
@@ -231,14 +251,17 @@ impl Catalog {
 
     /// Whether any node runs a pool with this name, or the cluster defines one.
     pub(crate) async fn has_pool(&self, name: &str) -> Result<bool, Failure> {
-        Ok(self.pools.affinity(name).is_some()
-            || self.peers.node_with_pool(name).is_some()
+        Ok(!self.collect_from(name, |_| Some(())).is_empty()
             || self.pool_rows().await?.iter().any(|row| row.name == name))
     }
 
     pub(crate) fn has_tool(&self, tool: &str, pool: &str) -> bool {
-        !self.pools.providers(tool, pool, |_| ()).is_empty()
-            || !self.peers.providers(tool, pool, |_| ()).is_empty()
+        let mut is_found = false;
+        self.read_pools(|view| {
+            is_found = is_found
+                || ((pool.is_empty() || view.name() == pool) && view.provider(tool).is_some());
+        });
+        is_found
     }
 
     /// Whether the caller or the tool's author allows a call to run more than once.

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prost::Message as _;
-use snakepit_machine::JobRows as _;
+use snakepit_machine::{JobPlace, JobRows as _};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::files::{self, Readers};
 use snakepit_proto::peer::{CapacityResponse, PoolCapacity};
@@ -72,8 +72,13 @@ impl Fleets {
         let pauses = replica.state.rows().pauses().unwrap_or_default();
         pools.set_starts_jobs(replica.can_run_jobs() && !pauses.covers(replica.id()));
         if !self.catalog.wants_fleet_workers() {
-            pools.release_idle_fleet_workers();
+            pools.release_fleet_workers();
         }
+        pools.check_awaited_suspects(|id| {
+            let (name, session_id) = id.split_once('@').unwrap_or_default();
+            let job = replica.state.rows().open_job(session_id, name);
+            matches!(job, Ok(Some(job)) if job.place == JobPlace::Ready)
+        });
     }
 
     /// Gives each fleet the best tools that any node knows. Returns what the file should have.

@@ -21,6 +21,7 @@ mod last_worker;
 pub(crate) mod placement;
 mod releases;
 mod schedules;
+mod versions;
 
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ use snakepit_pool::Pools;
 pub(crate) use self::catalog::{ListedTool, rate_limit, supports_prefetch};
 pub(crate) use self::cluster_pools::{ClusterPools, check_definition, prepare_settings};
 pub(crate) use self::releases::interpreter;
+pub(crate) use self::versions::{Version, view_of};
 use crate::peers::Peers;
 use crate::replica::Replica;
 

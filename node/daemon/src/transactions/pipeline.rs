@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use snakepit_machine::CHAINS_SINCE;
-use snakepit_pool::{CallError, ChainLink, Load, ToolCall};
+use snakepit_pool::{Busy, CallError, ChainLink, Load, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -95,7 +95,7 @@ impl PipelinedCall {
 impl Transactions {
     /// The local pool in which a call can be pipelined, if any.
     pub(super) fn pipeline_pool(&self, call: &ToolCall) -> Option<String> {
-        if call.job.is_some() {
+        if call.job.is_some() || call.version != 0 {
             return None;
         }
         // The state machine cannot compare sealed values.
@@ -105,7 +105,7 @@ impl Transactions {
         let loads = candidates(&*self.catalog, call.tool(), &call.pool);
         let pool = &loads.first()?.pool;
         let is_usable = |load: &Load| {
-            let has_workers = load.slots > 0 && !load.circuit_open && !load.kind.is_external();
+            let has_workers = load.can_run() && !load.kind.is_external();
             load.node == self.replica.id() && load.pool == *pool && has_workers
         };
         let may_move = !self.catalog.pools.affinity(pool)?.is_strict();
@@ -114,8 +114,8 @@ impl Transactions {
 
     /// Whether a pipeline would have to wait here, while a single call could start on another node.
     pub(super) fn is_faster_elsewhere(&self, pool: &str) -> bool {
-        let workers = self.catalog.pools.serving_workers(pool);
-        !workers.iter().any(|(_, is_free)| *is_free)
+        let workers = self.catalog.pools.read_pool(pool, |pool| pool.workers());
+        !workers.iter().flatten().any(|(_, busy)| *busy == Busy::No)
             && self.catalog.peers.free_slots(pool, None) > 0
     }
 

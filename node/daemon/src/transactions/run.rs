@@ -10,7 +10,7 @@ use prost::Message as _;
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{Rejection, RejectionKind};
 use snakepit_pool::ToolCall;
-use snakepit_proto::bridge::ExecuteToolResponse;
+use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 use snakepit_proto::session::CommitRequest;
 use tokio::time::Instant;
 
@@ -70,8 +70,31 @@ enum RunOutcome {
 
 impl Transactions {
     /// Runs a call on a suitable worker. If the tool is atomic, also commits its changes, and logs the call as
-    /// `completion` specifies.
+    /// `completion` specifies. If the worker rejects the arguments, the tool hasn't run, so each other version gets a try.
     pub(crate) async fn run(
+        self: &Arc<Self>,
+        call: &ToolCall,
+        completion: &mut CompletionLog,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        let is_rejected = |response: &ExecuteToolResponse| {
+            response
+                .error
+                .as_ref()
+                .is_some_and(ToolError::rejects_arguments)
+        };
+        let mut response = self.run_version(call, completion).await?;
+        if is_rejected(&response) && response.attempts == 1 {
+            for call in self.catalog.for_other_versions(call, &response.code) {
+                response = Box::pin(self.run_version(&call, completion)).await?;
+                if !is_rejected(&response) || response.attempts > 1 {
+                    break;
+                }
+            }
+        }
+        Ok(response)
+    }
+
+    async fn run_version(
         self: &Arc<Self>,
         call: &ToolCall,
         completion: &mut CompletionLog,

@@ -77,7 +77,7 @@ impl Pool {
             children: Mutex::default(),
             generation: AtomicU64::new(1),
             throttle: Throttle::new(settings.start_batch),
-            state: Mutex::new(State::new(Arc::new(settings))),
+            state: Mutex::new(State::new(Arc::new(settings), kind)),
             zygote: Zygote::default(),
             standby: Mutex::default(),
             withheld: Mutex::default(),
@@ -232,7 +232,7 @@ impl Pool {
             self.worker_queues.notify_one();
         }
         if has_job_left {
-            self.job_left.notify_one();
+            self.job_left.notify_waiters();
         }
         self.meters.record(&effects);
         effects.apply();
@@ -365,7 +365,7 @@ impl Pool {
         let state = self.state();
         match state.no_workers_error() {
             Some(_) => i64::MIN,
-            None => state.free() as i64 - state.queued() as i64,
+            None => state.free(Instant::now()) as i64 - state.queued() as i64,
         }
     }
 

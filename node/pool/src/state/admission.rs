@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::error::CallError;
+use crate::kind::PoolKind;
 use crate::reasons::RetireReason;
 use crate::settings::Affinity;
 use crate::state::worker::Worker;
@@ -38,7 +39,7 @@ impl State {
         // Waiting work has already been offered the free slots.
         let worker = match ticket.bound_to() {
             "" => self.choose_worker(&ticket, self.may_prefetch_call(), now),
-            _ => self.bound_worker(&ticket)?,
+            _ => self.bound_worker(&ticket, now)?,
         };
         if worker.is_none() {
             self.check_may_wait(&ticket)?;
@@ -52,7 +53,7 @@ impl State {
     }
 
     /// The index of the worker to which a call is bound. None if the call must wait for it.
-    fn bound_worker(&self, ticket: &Ticket) -> Result<Option<usize>, CallError> {
+    fn bound_worker(&self, ticket: &Ticket, now: Instant) -> Result<Option<usize>, CallError> {
         let id = ticket.bound_to();
         let accepts = |worker: &Worker| worker.id == id && !worker.draining;
         let Some(index) = self.workers.iter().position(accepts) else {
@@ -66,7 +67,7 @@ impl State {
                 limit: worker.connection.settings.call_bytes_max(),
             });
         }
-        if worker.free() > 0 && self.bound.get(id).is_none_or(|calls| calls.is_empty()) {
+        if worker.takes_bound_call(now) && self.bound.get(id).is_none_or(|calls| calls.is_empty()) {
             return Ok(Some(index));
         }
         if ticket.affinity == Affinity::StrictQueue {
@@ -110,7 +111,7 @@ impl State {
         let shares_thread = |worker: &&Worker| worker.is_single_thread(ticket.call.tool());
         match ticket.is_job() || !ticket.bound_to().is_empty() {
             true => 0,
-            false => self.regular().filter(shares_thread).map(Worker::free).sum(),
+            false => self.ready().filter(shares_thread).map(Worker::free).sum(),
         }
     }
 
@@ -131,7 +132,7 @@ impl State {
 
     /// Whether a worker still runs a cancelled stream, which the node will end after its grace period.
     fn runs_closed_stream(&self) -> bool {
-        let own = self.workers.iter().filter(|worker| !worker.is_of_offer());
+        let own = self.workers.iter().filter(|it| it.kind != PoolKind::Offer);
         own.flat_map(|worker| worker.running.values())
             .any(|held| held.cancelled && held.ticket.call.request.stream)
     }
@@ -176,9 +177,9 @@ impl State {
         };
         // The node does not know whether the job has begun. If it has, the worker ignores the recall.
         let age = now - held.assigned;
-        let is_free =
-            |other: &Worker| other.key() != worker.key() && other.free_for(ticket.call.tool()) > 0;
-        if now < recall_at && (age < JOB_WAIT_MAX || !self.regular().any(is_free)) {
+        let need = self.need_of(ticket, now);
+        let is_free = |other: &Worker| other.key() != worker.key() && other.free_for(need.tool) > 0;
+        if now < recall_at && (age < JOB_WAIT_MAX || !self.usable(&need).any(is_free)) {
             return Timer::WaitUntil(recall_at.min(now + age.max(JOB_WAIT_MAX)));
         }
         let worker = &mut self.workers[index];
@@ -214,7 +215,7 @@ impl State {
             return CancelResult::Ended;
         }
         // Nobody can end a function in the process of an offer, so its job could wait forever.
-        let may_wait = is_timeout && !worker.is_of_offer();
+        let may_wait = is_timeout && worker.kind != PoolKind::Offer;
         let mut held = worker.running.remove(&key).expect("it was found");
         held.cancelled = true;
         let queued = held.queue_time();
@@ -258,7 +259,7 @@ impl State {
     }
 
     /// A cancelled call has not ended in time. If its worker has other calls, this costs only one slot: the worker serves
-    /// until its successor is ready, and is killed after its other calls.
+    /// until its successor is ready, or in a fleet until those calls have ended, and is killed after its other calls.
     pub(crate) fn give_up_cancelled(&mut self, key: CallKey) {
         for worker in &mut self.workers {
             let is_serving_on = !worker.draining && worker.has_stuck_call();
@@ -266,6 +267,7 @@ impl State {
                 held.overdue = true;
                 if !worker.kill_if_stuck(!is_serving_on) {
                     worker.connection.retire(RetireReason::Stuck);
+                    worker.drain_if_retired();
                 }
             }
         }

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use snakepit_proto::capacity::{BACKLOG_RESERVE_RATIO, LargePool};
 
+use crate::kind::PoolKind;
+use crate::state::State;
 use crate::state::worker::HeldCall;
-use crate::state::{State, Worker};
 
 /// A job that ran this many times longer than it waited reports no lag, because its wait was long ago.
 const STALE_FACTOR: u32 = 100;
@@ -41,7 +42,7 @@ impl State {
     /// The workers of an offer share their slots among all nodes, so one node cannot keep any free.
     pub(super) fn limits_backlogs(&self) -> bool {
         let slots: usize = self.ready().map(|worker| worker.slots).sum();
-        self.settings.limits_backlogs(slots as u32) && !self.workers.iter().any(Worker::is_of_offer)
+        self.settings.limits_backlogs(slots as u32) && self.kind != PoolKind::Offer
     }
 
     /// None if the pool doesn't limit backlogs.
@@ -55,7 +56,7 @@ impl State {
 
     /// Whether jobs have no free slots, except for those that a backlog leaves to others.
     pub(super) fn is_short_of_job_slots(&self, now: Instant) -> bool {
-        let (slots, jobs) = (self.offered_job_slots(now), self.job_count());
+        let (slots, jobs) = (self.offered_job_slots(0, now), self.job_count());
         let reserve = 1 + (jobs / (BACKLOG_RESERVE_RATIO as usize - 1)).max(1);
         !self.has_slot_for_job() || (self.limits_backlogs() && jobs + reserve >= slots)
     }

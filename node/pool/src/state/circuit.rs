@@ -178,11 +178,10 @@ impl State {
         }
     }
 
-    /// The tools whose circuit is open for all callers.
-    pub(crate) fn open_circuits(&self, now: Instant) -> impl Iterator<Item = &String> {
-        self.circuits.iter().filter_map(move |(tool, circuits)| {
-            (circuits.shared.phase_at(&self.settings, now) == Phase::Open).then_some(tool)
-        })
+    /// Whether a tool's circuit is open for all callers.
+    pub(crate) fn is_circuit_open(&self, tool: &str, now: Instant) -> bool {
+        let circuits = self.circuits.get(tool);
+        circuits.is_some_and(|it| it.shared.phase_at(&self.settings, now) == Phase::Open)
     }
 
     /// For each tool, its shared circuit if that is open or half open, or else an open one of a caller.

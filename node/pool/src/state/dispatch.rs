@@ -6,9 +6,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::call::Assigned;
+use crate::call::{Assigned, Obstacle};
 use crate::error::CallError;
 use crate::events;
+use crate::state::standing::{Standing, Work};
 use crate::state::worker::{HeldCall, Worker};
 use crate::state::{CallKey, Dispatched, ResultSender, State, Ticket};
 
@@ -54,7 +55,7 @@ impl State {
     pub(crate) fn dispatch_waiting(&mut self, now: Instant) {
         for index in 0..self.workers.len() {
             while let Some(calls) = self.bound.get_mut(&self.workers[index].id)
-                && self.workers[index].free() > 0
+                && self.workers[index].takes_bound_call(now)
                 && let Some((key, ticket)) = calls.pop_first()
             {
                 self.queued_bytes -= ticket.queued_bytes();
@@ -86,7 +87,8 @@ impl State {
         for (&key, ticket) in self.waiting.range(from..) {
             let is_job = ticket.is_job();
             let is_alike = |other: &&Ticket| {
-                other.is_job() == is_job && other.call.tool() == ticket.call.tool()
+                other.job_version() == ticket.job_version()
+                    && other.call.tool() == ticket.call.tool()
             };
             if !ticket.is_selective() && skipped.iter().any(is_alike) {
                 continue;
@@ -103,7 +105,11 @@ impl State {
             // A job that waits for other jobs has no claim to the slots of calls.
             let is_over_limit = is_job && !self.has_slot_for_job();
             prefetch.calls &= is_over_limit;
-            let is_full = !prefetch.calls && self.workers.iter().all(|worker| worker.free() == 0);
+            let is_full = !prefetch.calls
+                && self
+                    .workers
+                    .iter()
+                    .all(|it| it.free() == 0 || !it.is_ready());
             if is_full || (is_over_limit && self.waiting.len() == self.waiting_jobs) {
                 return None;
             }
@@ -132,86 +138,82 @@ impl State {
     }
 
     /// How long a new call of a quick tool would wait at the best worker. None if it could not go to a worker now.
-    pub(crate) fn quick_wait(&self, tool: &str) -> Option<Duration> {
+    pub(crate) fn quick_wait(&self, tool: &str, now: Instant) -> Option<Duration> {
         let average_us = self.tools.get(tool)?.average_us;
         if average_us >= QUICK_CALL_US || !self.may_prefetch_call() {
             return None;
         }
-        let accepts = |worker: &&Worker| worker.accepts_prefetch(tool) && worker.offers(tool);
+        let need = self.need(tool, Work::Call, now);
+        let accepts = |worker: &&Worker| worker.accepts_prefetch(tool);
         let calls_before = |worker: &Worker| worker.running() / worker.slots;
-        let fewest = self.regular().filter(accepts).map(calls_before).min()?;
+        let fewest = self.usable(&need).filter(accepts).map(calls_before).min()?;
         Some(Duration::from_micros((fewest as f32 * average_us) as u64))
     }
 
-    /// The index of the best worker: the preferred one if it is free, else the free one with the fewest calls,
-    /// else, for quick tools, the busy one with the fewest calls. Ejected workers don't count, and tainted or silent ones come last. If workers differ, only
-    /// those that accept the size of the call count, and only those with its tool, if there are any.
+    /// The index of the best worker: the preferred one if it is free, else the free one with the fewest calls, else, for quick
+    /// tools, the busy one with the fewest calls. Each time, last resorts come last.
     pub(super) fn choose_worker(
         &self,
         ticket: &Ticket,
         may_prefetch: bool,
         now: Instant,
     ) -> Option<usize> {
-        if may_prefetch && let Some(index) = self.worker_of_chain(ticket) {
+        if may_prefetch && let Some(index) = self.worker_of_chain(ticket, now) {
             return Some(index);
         }
-        let (tool, preferred) = (ticket.call.tool(), &ticket.call.worker);
-        let must_offer = self.workers_differ && self.regular().any(|worker| worker.offers(tool));
-        let is_over_limit = ticket.is_job() && !self.has_slot_for_job();
-        let candidates = self.workers.iter().enumerate().filter(|(_, worker)| {
-            let is_suitable = match ticket.is_job() {
-                true => {
-                    self.runs_jobs_of(worker, tool)
-                        && self.may_join(worker, ticket)
-                        && ticket.accepts_code(&worker.hello.code)
-                }
-                false => !worker.is_quarantine && (!must_offer || worker.offers(tool)),
-            };
-            is_suitable && worker.accepts_calls() && worker.accepts_size(ticket.bytes)
-        });
-        let workers = candidates.clone().map(|(_, worker)| worker);
-        let alternatives = self.alternatives_among(workers, tool, ticket.work());
-        let alternatives = alternatives.within_timeout_of(ticket);
-        let candidates = candidates.filter(|(_, worker)| !alternatives.eject(worker, now));
-        // The quarantine worker is expected to crash.
-        let is_last_resort =
-            |worker: &Worker| (worker.tainted(now) && !worker.is_quarantine) || worker.is_silent();
-        let has_better = candidates.clone().any(|(_, it)| !is_last_resort(it));
-        let candidates = candidates.filter(|(_, it)| !(has_better && is_last_resort(it)));
-        let free = candidates
+        let (need, is_job) = (self.need_of(ticket, now), ticket.is_job());
+        let (tool, preferred) = (need.tool, &ticket.call.worker);
+        let is_over_limit = is_job && !self.has_slot_for_job();
+        // Whether it is a last resort. `None` if it may not have the work.
+        let rank = |worker: &Worker| match self.standing(worker, &need) {
+            Standing::Unusable(_) => None,
+            _ if !worker.accepts_size(ticket.bytes) => None,
+            _ if is_job && !self.may_join(worker, ticket, now) => None,
+            standing => Some(standing != Standing::Usable),
+        };
+        let workers = self.workers.iter().enumerate();
+        let free = workers
             .clone()
             .filter(|(_, worker)| !is_over_limit && worker.free_for(tool) > 0)
-            .min_by_key(|(_, worker)| {
+            .filter_map(|(index, worker)| {
                 let is_second_choice = (!worker.is_quarantine, worker.id != *preferred);
-                (
-                    worker.is_busy_elsewhere(),
-                    is_second_choice,
-                    worker.all.stalled_since(),
-                    worker.running.len(),
-                )
+                let load = (worker.all.stalled_since(), worker.running.len());
+                Some((
+                    (
+                        rank(worker)?,
+                        worker.is_busy_elsewhere(),
+                        is_second_choice,
+                        load,
+                    ),
+                    index,
+                ))
             });
+        if let Some((_, index)) = free.min() {
+            return Some(index);
+        } else if !may_prefetch || !self.is_quick(ticket) {
+            return None;
+        }
         let takes_job = |worker: &Worker| {
             let recycle_calls = self.settings.recycle_calls;
             // Beyond their limit, jobs can only wait behind others, at a worker whose slots they all have.
             (!is_over_limit || worker.jobs >= worker.slots)
                 && (recycle_calls == 0 || worker.calls + (worker.running() as u64) < recycle_calls)
         };
-        let chosen = match free {
-            None if may_prefetch && self.is_quick(ticket) => candidates
-                .filter(|(_, worker)| worker.accepts_prefetch(tool))
-                .filter(|(_, worker)| !ticket.is_job() || takes_job(worker))
-                .min_by_key(|(_, worker)| worker.running.len()),
-            free => free,
-        };
-        chosen.map(|(index, _)| index)
+        let busy = workers
+            .filter(|(_, worker)| worker.accepts_prefetch(tool) && (!is_job || takes_job(worker)))
+            .filter_map(|(index, worker)| Some((rank(worker)?, worker.running.len(), index)));
+        busy.min().map(|(.., index)| index)
     }
 
     /// The index of the worker that has the first link of a call's chain, if it can take the call too.
-    fn worker_of_chain(&self, ticket: &Ticket) -> Option<usize> {
+    fn worker_of_chain(&self, ticket: &Ticket, now: Instant) -> Option<usize> {
         let link = ticket.call.link?;
         let (_, key) = self.chains.iter().find(|(chain, _)| *chain == link.chain)?;
         self.workers.iter().position(|worker| {
-            worker.key() == *key && worker.accepts_links() && worker.accepts_size(ticket.bytes)
+            worker.key() == *key
+                && worker.standing(now).obstacle().is_none()
+                && worker.accepts_links()
+                && worker.accepts_size(ticket.bytes)
         })
     }
 
@@ -293,6 +295,26 @@ impl State {
             }
         }
         self.has_prefetched()
+    }
+
+    /// Recall the work that can't begin because its worker's event loop is blocked, unless it has nowhere else to go.
+    pub(super) fn recall_from_blocked(&mut self, now: Instant) {
+        for index in 0..self.workers.len() {
+            let worker = &self.workers[index];
+            if worker.blocked_tools.is_empty() {
+                continue;
+            }
+            let is_blocked = |held: &HeldCall| {
+                let standing = self.standing(worker, &self.need_of(&held.ticket, now));
+                !held.recalled && standing == Standing::Unusable(Obstacle::Blocked)
+            };
+            let blocked = worker.running.iter().filter(|(_, held)| is_blocked(held));
+            let keys = blocked.map(|(key, _)| *key).collect();
+            let worker = &mut self.workers[index];
+            if worker.recall(keys) {
+                self.effects.wake.push(worker.connection.clone());
+            }
+        }
     }
 
     /// Recall the links of a chain that wait at a worker.

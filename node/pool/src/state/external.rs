@@ -1,32 +1,26 @@
-//! What the state knows only about external workers. The node can't replace them, so it works around those that are silent,
-//! share their slots with other nodes, or run other code.
+//! What the state knows only about external workers. The node can't replace them, so it works around those that are silent or
+//! share their slots with other nodes, and keeps retired ones busy.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use snakepit_proto::bridge::ToolSpec;
-use snakepit_proto::peer::CodeVersion;
 
 use crate::connection::WorkerKey;
+use crate::kind::PoolKind;
 use crate::state::{State, Worker};
 
 /// An external worker is silent after this many heartbeat intervals without a message.
 const SILENT_INTERVALS: u32 = 2;
 
 impl Worker {
-    /// Whether the node did not start the process.
-    pub(super) fn is_external(&self) -> bool {
-        !self.hello.offer.is_empty()
-    }
-
-    /// Whether it is external, and nobody would restart it.
-    pub(super) fn is_of_offer(&self) -> bool {
-        self.is_external() && !self.connection.settings.is_fleet()
+    /// Whether it is connected to other nodes too. Such a worker is secondary everywhere until its first heartbeat.
+    pub(super) fn has_several_streams(&self) -> bool {
+        self.kind.is_external() && self.hello.is_secondary
     }
 
     /// Whether it takes its jobs from another stream.
     pub(crate) fn is_secondary(&self) -> bool {
-        let at_first = self.is_external() && self.hello.is_secondary;
+        let at_first = self.has_several_streams();
         self.pulse.map_or(at_first, |pulse| pulse.is_secondary)
     }
 
@@ -38,6 +32,21 @@ impl Worker {
     /// Whether its slots were full at its last heartbeat, which this node's own count may not show.
     pub(super) fn is_busy_elsewhere(&self) -> bool {
         self.pulse.is_some_and(|pulse| pulse.is_full)
+    }
+
+    /// Drain a fleet's retired worker once its earlier work has ended. Its platform replaces it only after it has exited, so
+    /// until then, draining would just idle its free slots.
+    pub(super) fn drain_if_retired(&mut self) {
+        if self.kind == PoolKind::Fleet && self.connection.retire_reason.initialized() {
+            let last = *self.retired_after.get_or_insert(self.calls_assigned);
+            if self
+                .running
+                .values()
+                .all(|it| it.overdue || it.order > last)
+            {
+                let _ = self.connection.drain_request.set(());
+            }
+        }
     }
 }
 
@@ -53,12 +62,6 @@ impl State {
         }
     }
 
-    /// Whether all workers are external, and draining or silent, so that any other node is the better choice for a call.
-    pub(crate) fn has_lost_external_workers(&self) -> bool {
-        let is_lost = |it: &Worker| it.is_external() && (it.draining || it.is_silent());
-        !self.workers.is_empty() && self.workers.iter().all(is_lost)
-    }
-
     /// Whether all workers take their jobs from other nodes.
     pub(crate) fn takes_only_calls(&self) -> bool {
         !self.workers.is_empty() && self.workers.iter().all(Worker::is_secondary)
@@ -72,35 +75,6 @@ impl State {
             let movable = calls.filter(|(_, held)| !held.ticket.is_stream());
             worker.recall(movable.map(|(key, _)| *key).collect());
         }
-    }
-
-    /// The external workers that take jobs here, and whose code is known.
-    fn identified_workers(&self) -> impl Iterator<Item = &Worker> {
-        self.job_workers()
-            .filter(|worker| worker.is_external() && !worker.hello.code.is_empty())
-    }
-
-    /// The code identities of the external workers that take jobs here: those that have a tool, or with `None` all.
-    pub(crate) fn codes<'a>(&'a self, tool: Option<&'a str>) -> impl Iterator<Item = &'a String> {
-        self.identified_workers()
-            .filter(move |worker| tool.is_none_or(|tool| worker.offers(tool)))
-            .map(|worker| &worker.hello.code)
-    }
-
-    /// The same for other nodes. `tools` is the list in the report.
-    pub(crate) fn code_versions(&self, tools: &[ToolSpec]) -> Vec<CodeVersion> {
-        let by_code = self.identified_workers().map(|it| (&it.hello.code, it));
-        let version = |(code, worker): (&String, &Worker)| {
-            let missing = (0..).zip(tools).filter(|(_, it)| !worker.offers(&it.name));
-            CodeVersion {
-                code: code.clone(),
-                missing_tools: missing.map(|(index, _)| index).collect(),
-            }
-        };
-        BTreeMap::from_iter(by_code)
-            .into_iter()
-            .map(version)
-            .collect()
     }
 
     /// Set the tools of a fleet, unless it has workers here, which know better.

@@ -11,10 +11,11 @@ use snakepit_proto::capacity::{JobCapacity, SLOT_SHARES};
 use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{Cancel, Progress};
 
+use crate::call::Obstacle;
 use crate::connection::WorkerKey;
 use crate::error::CallError;
-use crate::job::JobAttempt;
-use crate::state::outliers::Work;
+use crate::job::{JobAttempt, JobTool};
+use crate::state::standing::{Standing, Work};
 use crate::state::{
     CallKey, FIRST_KEY, REPLACED_MAX, ResultSender, STALL, State, Ticket, Tool, Worker,
 };
@@ -28,6 +29,7 @@ const QUICK_JOB_US: f32 = 8_000.0;
 /// Capacity that a job takes without holding a slot.
 pub(super) struct Credit {
     job_id: String,
+    version: u64,
     shares: u32,
     granted: Instant,
 }
@@ -61,10 +63,22 @@ impl Tool {
     }
 }
 
+impl Worker {
+    /// Whether its slots count for the jobs of this node.
+    fn has_job_slots(&self) -> bool {
+        self.is_ready() && !self.is_secondary() && !self.is_silent()
+    }
+}
+
+/// Whether a version is the wanted one. 0 stands for all.
+fn is_selected(version: u64, wanted: u64) -> bool {
+    wanted == 0 || version == wanted
+}
+
 impl State {
     /// The ready workers whose slots count for the jobs of this node.
     pub(super) fn job_workers(&self) -> impl Iterator<Item = &Worker> {
-        self.regular().filter(|worker| worker.wants_jobs())
+        self.regular().filter(|worker| worker.has_job_slots())
     }
 
     /// Number of slots that jobs may use. A single slot is shared.
@@ -73,64 +87,89 @@ impl State {
             return 0;
         }
         let slots: usize = self.job_workers().map(|worker| worker.slots).sum();
+        // A worker with several streams takes all its jobs from one node, so each node's reserve would idle a slot.
+        if self.job_workers().all(Worker::has_several_streams) {
+            return slots;
+        }
         let left = slots.saturating_sub(self.settings.reserved_slots() as usize);
         left.max(slots.min(1))
     }
 
     /// Whether jobs may take another slot. Those of workers that are being replaced do not count.
     pub(super) fn has_slot_for_job(&self) -> bool {
-        let workers = self.workers.iter().filter(|worker| worker.wants_jobs());
+        let workers = self.workers.iter().filter(|worker| worker.has_job_slots());
         let used = workers.map(|worker| worker.jobs.min(worker.slots));
         used.sum::<usize>() < self.job_slots()
     }
 
-    /// Whether a worker may start jobs. They can wait for the successor of a worn-out worker, unless it cannot start.
-    fn takes_jobs(&self, worker: &Worker) -> bool {
+    /// Whether a worker may start this node's jobs. They can wait for the successor of a worn-out worker, unless it cannot start.
+    pub(super) fn takes_jobs(&self, worker: &Worker) -> bool {
         let draining = self.workers.iter().filter(|worker| worker.draining);
-        !worker.is_worn_out() || self.start_failure.is_some() || draining.count() >= REPLACED_MAX
+        !worker.is_secondary()
+            && (!worker.is_worn_out()
+                || self.start_failure.is_some()
+                || draining.count() >= REPLACED_MAX)
     }
 
-    /// Whether a worker may start jobs of a tool. An outdated version would fail them for their arguments.
-    pub(super) fn runs_jobs_of(&self, worker: &Worker, tool: &str) -> bool {
-        worker.wants_jobs()
-            && worker.offers(tool)
-            && !worker.outdated_tools.contains(tool)
-            && self.takes_jobs(worker)
-    }
-
-    /// Number of slots for which the node should take jobs. Slots that long calls hold do not count, so that idle nodes get
-    /// the jobs.
-    pub(crate) fn offered_job_slots(&self, now: Instant) -> usize {
+    /// Number of slots for which a version, or with 0 the whole pool, should take jobs. Slots that long calls hold do not count,
+    /// so that idle nodes get the jobs.
+    pub(crate) fn offered_job_slots(&self, version: u64, now: Instant) -> usize {
+        let is_usable = |worker: &Worker| match worker.standing(now).obstacle() {
+            Some(Obstacle::Emptying) => worker.running.is_empty(),
+            obstacle => obstacle.is_none() && self.takes_jobs(worker),
+        };
         let offered = |worker: &Worker| match worker.all.last_result {
-            _ if !self.takes_jobs(worker) => worker.jobs.min(worker.slots),
+            _ if !is_usable(worker) => worker.jobs.min(worker.slots),
             _ if self.jobs_are_starved && self.queued() > 0 => worker.slots,
             Some(time) if now < time + TURNOVER => worker.slots,
             _ => worker
                 .slots
                 .saturating_sub(worker.running.len() - worker.jobs),
         };
-        self.job_slots().min(self.job_workers().map(offered).sum())
+        let workers = self
+            .job_workers()
+            .filter(|it| is_selected(it.version, version));
+        self.job_slots().min(workers.map(offered).sum())
     }
 
-    /// The tools whose jobs could start soon, sorted, each with its `running_max`.
-    pub(crate) fn job_tools(&self, now: Instant) -> Vec<(String, u32)> {
-        let is_usable = |worker: &Worker, tool: &str| {
-            let thread = &worker.thread;
-            self.runs_jobs_of(worker, tool)
-                && (!worker.is_single_thread(tool)
-                    || thread.is_moving()
-                    || thread.last_result.is_some_and(|time| now < time + TURNOVER))
-        };
+    /// The tools whose jobs a version could start soon, sorted.
+    pub(crate) fn job_tools(&self, version: u64, now: Instant) -> Vec<JobTool> {
+        let is_recent = |result: Option<Instant>| result.is_some_and(|time| now < time + TURNOVER);
+        let workers = || self.ready().filter(|it| is_selected(it.version, version));
         let mut tools = Vec::new();
-        for (name, tool) in &self.tools {
-            let alternatives = self.alternatives(name, Work::Job);
-            let mut workers = self.ready().filter(|it| !alternatives.eject(it, now));
-            if workers.any(|worker| is_usable(worker, name)) {
-                let running_max = tool.spec.durable.unwrap_or_default().running_max;
-                tools.push((name.clone(), running_max));
+        for name in self.tools.keys() {
+            let need = self.need(name, Work::Job, now);
+            // The best standing of a worker whose thread is available, and whether the free slots are where the tool can't use them.
+            let (mut best, mut has_room, mut has_unusable_room) = (None, false, false);
+            for worker in workers() {
+                let (standing, thread) = (self.standing(worker, &need), &worker.thread);
+                if standing.obstacle().is_some() {
+                    has_unusable_room |= worker.free() > 0;
+                } else if !worker.is_single_thread(name)
+                    || thread.is_moving()
+                    || is_recent(thread.last_result)
+                {
+                    has_room |= worker.free() > 0 || is_recent(worker.all.last_result);
+                    if best.is_none_or(|(_, standing)| standing != Standing::Usable) {
+                        best = Some((worker, standing));
+                    }
+                }
+            }
+            if let Some((worker, standing)) = best.filter(|_| has_room || !has_unusable_room) {
+                let spec = worker.tools.spec(name);
+                let has_rejected = self
+                    .rejections
+                    .iter()
+                    .any(|it| it.0 == worker.version && it.1 == *name);
+                tools.push(JobTool {
+                    name: name.clone(),
+                    durable: spec.and_then(|spec| spec.durable).unwrap_or_default(),
+                    streams: spec.is_some_and(ToolSpec::only_streams),
+                    is_last_resort: standing != Standing::Usable || has_rejected,
+                });
             }
         }
-        tools.sort_unstable();
+        tools.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         tools
     }
 
@@ -150,18 +189,25 @@ impl State {
         tool.map_or(SLOT_SHARES, Tool::shares)
     }
 
-    /// How many more jobs the pool can take. None if it is nearly full, so that jobs are fetched in batches.
-    pub(crate) fn job_capacity(&self, now: Instant) -> Option<JobCapacity> {
-        let mut taken: u32 = self.credits.values().map(|it| it.shares).sum();
+    /// The slots for the jobs of a version, or with 0 of the whole pool, and the shares of them that are free.
+    fn free_shares(&self, version: u64, now: Instant) -> (u32, u32) {
+        let credits = self
+            .credits
+            .values()
+            .filter(|it| is_selected(it.version, version));
+        let mut taken: u32 = credits.map(|it| it.shares).sum();
         let waiting = self.waiting.values().filter(|ticket| ticket.is_job());
         for ticket in waiting.take(self.waiting_jobs) {
-            taken += self.shares_of(ticket);
+            if ticket
+                .job_version()
+                .is_some_and(|it| is_selected(it, version))
+            {
+                taken += self.shares_of(ticket);
+            }
         }
-        for worker in self
-            .workers
-            .iter()
-            .filter(|it| it.wants_jobs() && it.jobs > 0)
-        {
+        let is_counted =
+            |it: &&Worker| it.jobs > 0 && it.has_job_slots() && is_selected(it.version, version);
+        for worker in self.workers.iter().filter(is_counted) {
             for held in worker.running.values().filter(|held| held.ticket.is_job()) {
                 let shares = match held.ticket.is_reservation() {
                     false if now < held.assigned + STALL => self.shares_of(&held.ticket),
@@ -170,8 +216,24 @@ impl State {
                 taken += shares;
             }
         }
-        let slots = u32::try_from(self.offered_job_slots(now)).unwrap_or(u32::MAX);
-        let shares = slots.saturating_mul(SLOT_SHARES).saturating_sub(taken);
+        let slots = u32::try_from(self.offered_job_slots(version, now)).unwrap_or(u32::MAX);
+        (
+            slots,
+            slots.saturating_mul(SLOT_SHARES).saturating_sub(taken),
+        )
+    }
+
+    /// How many more jobs a version, or with 0 the whole pool, can take. None if it is nearly full, so that jobs are fetched in
+    /// batches.
+    pub(crate) fn job_capacity(&self, version: u64, now: Instant) -> Option<JobCapacity> {
+        let (slots, mut shares) = self.free_shares(0, now);
+        if !self
+            .workers
+            .iter()
+            .all(|it| is_selected(it.version, version))
+        {
+            shares = shares.min(self.free_shares(version, now).1);
+        }
         let quick = self
             .tools
             .iter()
@@ -194,7 +256,7 @@ impl State {
             && self
                 .job_workers()
                 .any(|worker| worker.running.len() < worker.slots)
-            && self.job_capacity(now).is_some()
+            && self.job_capacity(0, now).is_some()
     }
 
     /// Number of jobs that take capacity.
@@ -218,8 +280,7 @@ impl State {
     }
 
     /// Reserve capacity for a job. The ticket's reply is used when the job may be claimed, and dropped if it may not.
-    pub(crate) fn reserve(&mut self, key: CallKey, mut ticket: Ticket, now: Instant) {
-        ticket.group_max = self.quarantine.group_max(&ticket);
+    pub(crate) fn reserve(&mut self, key: CallKey, ticket: Ticket, now: Instant) {
         let (is_large, job_slots) = (self.limits_backlogs(), self.job_slots());
         // A failing worker makes its tool look quick, and a batch of claims would wait for a single probe.
         let is_failing = |worker: &Worker| worker.failing_streak(ticket.call.tool()).is_some();
@@ -239,6 +300,7 @@ impl State {
         } else if let (ResultSender::Slot(granted), Some(job)) = (ticket.reply, &ticket.call.job) {
             let credit = Credit {
                 job_id: job.description.id.clone(),
+                version: job.terms.version,
                 shares,
                 granted: now,
             };
@@ -248,9 +310,10 @@ impl State {
     }
 
     /// Turn a reservation into a credit: the job frees its slot, but the node takes no other job in its place.
-    pub(crate) fn free_slot(&mut self, key: CallKey, job_id: &str, now: Instant) {
+    pub(crate) fn free_slot(&mut self, key: CallKey, job: &JobAttempt, now: Instant) {
         let credit = Credit {
-            job_id: job_id.to_owned(),
+            job_id: job.id().to_owned(),
+            version: job.terms.version,
             shares: SLOT_SHARES,
             granted: now,
         };
@@ -300,7 +363,7 @@ impl State {
     pub(super) fn admit_job(
         &mut self,
         key: CallKey,
-        mut ticket: Ticket,
+        ticket: Ticket,
         now: Instant,
     ) -> Result<bool, CallError> {
         if let Some(error) = self.no_workers_error() {
@@ -312,7 +375,6 @@ impl State {
             tool.claim_time = now.saturating_duration_since(granted);
         }
         self.remove_reservation(key);
-        ticket.group_max = self.quarantine.group_max(&ticket);
         self.enqueue(key, ticket);
         self.dispatch_waiting(now);
         Ok(self.waiting.contains_key(&key))

@@ -8,6 +8,7 @@
 //! | Module | |
 //! |---|---|
 //! | `admission` | Accepts or rejects a call, and ends it on a timeout or a cancellation |
+//! | `standing` | Whether a worker may take some work, and otherwise why not |
 //! | `dispatch` | The queue, the choice of a worker, prefetch, and recalls |
 //! | `overload` | Starts the newest call first while callers give up in the queue |
 //! | `jobs` | Reservations for jobs, and how many jobs the pool can take |
@@ -16,7 +17,8 @@
 //! | `quarantine` | Finds the job that keeps crashing a shared worker |
 //! | `circuit` | The circuit breakers of calls |
 //! | `outliers` | Keeps work away from a worker in which a tool keeps raising |
-//! | `external` | The health, the versions and the tools of workers that the node does not start |
+//! | `external` | The health and the retirement of workers that the node does not start |
+//! | `versions` | Workers whose code differs |
 //! | `workers`, `results` | Workers join and leave, and send messages |
 
 mod admission;
@@ -33,12 +35,16 @@ mod pulse;
 mod quarantine;
 mod results;
 mod slot_waits;
+mod standing;
 mod starvation;
+mod streak;
 mod ticket;
+mod tool_set;
+mod versions;
 mod worker;
 mod workers;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -49,14 +55,17 @@ pub(crate) use self::admission::Timer;
 use self::backlogs::WorkerLag;
 use self::circuit::{Circuit, Circuits};
 use self::jobs::Credit;
-use self::quarantine::Quarantine;
+pub use self::quarantine::EMPTYING_MAX;
+pub(crate) use self::standing::Standing;
 use self::starvation::Starvation;
 pub use self::ticket::issuer_of_token;
 pub(crate) use self::ticket::{ResultSender, Ticket, split_token};
-pub(crate) use self::worker::{ToolSet, Worker};
+pub(crate) use self::tool_set::ToolSet;
+pub(crate) use self::worker::Worker;
 use crate::call::{CallContext, CallOutcome, CallResult, Elsewhere};
 use crate::connection::{Connection, WorkerKey};
 use crate::error::CallError;
+use crate::kind::PoolKind;
 use crate::settings::{Concurrency, PoolSettings};
 
 /// The key of a call, unique on this node. Later calls have higher keys.
@@ -109,6 +118,7 @@ pub(crate) enum CancelResult {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) settings: Arc<PoolSettings>,
+    pub(crate) kind: PoolKind,
     /// Calls, jobs and reservations that wait for any worker, oldest first.
     waiting: BTreeMap<CallKey, Ticket>,
     /// How many of them belong to jobs. These do not count as queued, because a new call may still find a free slot.
@@ -124,12 +134,15 @@ pub(crate) struct State {
     /// Whether a job has timed out behind calls, and none has got a slot since.
     jobs_are_starved: bool,
     worker_lag: WorkerLag,
-    quarantine: Quarantine,
+    /// When a suspect job last needed the extra worker.
+    quarantine_wanted_at: Option<Instant>,
     pub(crate) workers: Vec<Worker>,
     tools: HashMap<String, Tool>,
     circuits: HashMap<String, Circuits>,
-    /// How the tools that raise here fare on other nodes.
+    /// How the [troubled tools](Self::troubled_tools) fare on other nodes.
     elsewhere: HashMap<String, Elsewhere>,
+    /// The versions that couldn't run their last job of a tool with a rate limit, each with that tool.
+    rejections: BTreeSet<(u64, String)>,
     /// The latest chains with their workers, the newest first.
     chains: VecDeque<(u64, WorkerKey)>,
     /// Whether a worker has ever been ready, so that the pool's tools are known.
@@ -142,6 +155,8 @@ pub(crate) struct State {
     start_failure: Option<String>,
     /// Whether some workers cannot run some calls, for example while new code or settings are rolled out.
     workers_differ: bool,
+    /// Whether the workers have several versions.
+    pub(crate) versions_differ: bool,
     /// When the heartbeats of the workers were last checked.
     heartbeats_checked_at: Option<Instant>,
     draining: bool,
@@ -151,9 +166,10 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn new(settings: Arc<PoolSettings>) -> Self {
+    pub(crate) fn new(settings: Arc<PoolSettings>, kind: PoolKind) -> Self {
         Self {
             settings,
+            kind,
             ..Self::default()
         }
     }
@@ -193,13 +209,9 @@ impl State {
         self.workers.iter().map(Worker::running).sum()
     }
 
-    pub(crate) fn free(&self) -> usize {
-        self.regular().map(Worker::free).sum()
-    }
-
-    /// The free slots that calls of a tool could use at once.
-    pub(crate) fn free_for(&self, tool: &str) -> usize {
-        self.regular().map(|worker| worker.free_for(tool)).sum()
+    /// The free slots in which some calls would start at once.
+    pub(crate) fn free(&self, now: Instant) -> usize {
+        self.regular().map(|worker| worker.usable_slots(now)).sum()
     }
 
     pub(crate) fn slots(&self) -> usize {

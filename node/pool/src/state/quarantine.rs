@@ -1,76 +1,62 @@
 //! Finds the job that keeps crashing a worker which it shares with other work.
 //!
 //! When a worker dies, nobody knows which of its calls caused it. Jobs that had been lost before become suspects, and are
-//! split in half: a worker runs at most half of them, and the others go to another worker or to one extra worker. After the
-//! next crash, the half that was hit is split again. The last suspect runs alone in the extra worker, and only there do its
-//! losses count towards its limit. So 100 long jobs keep running in parallel, and about seven crashes find the guilty one.
+//! split in half: a worker runs at most half of them, and the others go to another worker. After the next crash, the half that was
+//! hit is split again. The last suspect runs alone, and only then do its losses count towards its limit. So 100 long jobs keep
+//! running in parallel, and about seven crashes find the guilty one. A suspect's group is stored with its job, because its next
+//! attempt may run on another node.
+//!
+//! A node's own pool starts one extra worker for suspects. A fleet can't, so it empties one of its workers for the last suspect.
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use crate::job::JobAttempt;
+use crate::kind::PoolKind;
+use crate::state::standing::Work;
+use crate::state::worker::Emptying;
 use crate::state::{State, Ticket, Worker};
 
-/// Maximum number of suspects. Those that end on other nodes are never removed, so beyond it the pool forgets all.
-const SUSPECTS_MAX: usize = 4_096;
 /// How long the extra worker stays after a suspect last asked for it. This covers the first backoffs of a lost job.
 const LINGER: Duration = Duration::from_secs(10);
+/// How long a fleet's worker is emptied for a suspect. One with older work isn't emptied at all, because that may run for hours.
+pub const EMPTYING_MAX: Duration = Duration::from_secs(300);
 
-#[derive(Default)]
-pub(super) struct Quarantine {
-    /// [`Ticket::group_max`] of each suspect, by job id.
-    suspects: HashMap<String, usize>,
-    /// When a suspect last needed the extra worker.
-    wanted_at: Option<Instant>,
-}
-
-impl Quarantine {
-    pub(super) fn group_max(&self, ticket: &Ticket) -> Option<usize> {
-        self.suspects.get(&ticket.job()?.description.id).copied()
-    }
-
-    /// A job has run without killing its worker.
-    pub(super) fn acquit(&mut self, ticket: &Ticket) {
-        if let Some(job) = ticket.job() {
-            self.suspects.remove(&job.description.id);
-        }
-    }
-
-    /// A worker has died while it may have been running these calls.
-    pub(super) fn record_crash(&mut self, calls: &[&Ticket]) {
-        let jobs = calls
-            .iter()
-            .filter_map(|ticket| Some((ticket.job()?, ticket.group_max)));
-        let mut jobs: Vec<_> = jobs.filter(|(job, _)| job.terms.was_lost).collect();
-        if calls.len() > 1 {
-            jobs.iter().for_each(|(job, _)| job.excuse_loss());
-        }
-        // The smallest group is the most suspect one.
-        let smallest = jobs.iter().filter_map(|(_, group_max)| *group_max).min();
-        jobs.retain(|(_, group_max)| *group_max == smallest);
-        if self.suspects.len() > SUSPECTS_MAX {
-            self.suspects.clear();
-        }
-        let group_max = match jobs.len() {
-            1 => 0,
-            count => count.div_ceil(2),
+/// A worker has died while it may have been running these calls.
+pub(super) fn record_crash(calls: &[&Ticket]) {
+    let jobs = calls.iter().filter_map(|ticket| ticket.job());
+    let jobs: Vec<_> = jobs.filter(|job| job.terms.was_lost).collect();
+    // The smallest group is the most suspect one.
+    let smallest = jobs.iter().filter_map(|job| job.terms.group_max).min();
+    let halved = match jobs
+        .iter()
+        .filter(|it| it.terms.group_max == smallest)
+        .count()
+    {
+        1 => 0,
+        count => count.div_ceil(2),
+    };
+    for job in jobs {
+        let group_max = match job.terms.group_max {
+            own if own == smallest => Some(halved),
+            own => own,
         };
-        for (job, _) in jobs {
-            self.suspects.insert(job.description.id.clone(), group_max);
-        }
+        job.record_crash(calls.len() > 1, group_max);
     }
 }
 
 impl State {
     /// Whether a job may run beside the calls that a worker has.
-    pub(super) fn may_join(&self, worker: &Worker, ticket: &Ticket) -> bool {
+    pub(super) fn may_join(&self, worker: &Worker, ticket: &Ticket, now: Instant) -> bool {
         match ticket.group_max {
+            // If no extra worker can start, the job must not wait forever.
+            Some(0) if worker.slots > 1 => {
+                let has_no_extra = self.kind.is_external() || self.start_failure.is_some();
+                worker.running.is_empty() && (worker.is_quarantine || has_no_extra)
+            }
+            None | Some(1..) if worker.is_emptying(now) => false,
             None => !worker.is_quarantine,
             // Suspects are not prefetched, so they have such a worker to themselves.
             Some(_) if worker.slots == 1 => true,
-            // If the extra worker cannot start, the job must not wait forever.
-            Some(0) => {
-                worker.running.is_empty() && (worker.is_quarantine || self.start_failure.is_some())
-            }
             Some(group_max) => {
                 let groups = worker
                     .running
@@ -86,10 +72,13 @@ impl State {
         if ticket.group_max.is_none() {
             return true;
         }
-        let is_suitable = |worker: &Worker| worker.is_ready() && self.may_join(worker, ticket);
+        let need = self.need_of(ticket, now);
+        let is_suitable = |worker: &Worker| {
+            self.standing(worker, &need).obstacle().is_none() && self.may_join(worker, ticket, now)
+        };
         let has_place = self.workers.iter().any(is_suitable);
         if self.settings.slots > 1 && !self.regular().any(is_suitable) {
-            self.quarantine.wanted_at = Some(now);
+            self.quarantine_wanted_at = Some(now);
         }
         has_place
     }
@@ -97,10 +86,48 @@ impl State {
     /// Whether the pool should run its extra worker.
     pub(crate) fn needs_quarantine(&self, now: Instant) -> bool {
         let is_wanted = self
-            .quarantine
-            .wanted_at
+            .quarantine_wanted_at
             .is_some_and(|time| now < time + LINGER);
         let is_busy = |worker: &Worker| worker.is_quarantine && !worker.running.is_empty();
         self.settings.size > 0 && !self.draining && (is_wanted || self.workers.iter().any(is_busy))
+    }
+
+    /// Begin to empty a fleet's least busy worker for a job that must run alone, unless one is set aside already.
+    pub(crate) fn empty_worker_for(&mut self, tool: &str, job: &JobAttempt, now: Instant) {
+        let is_set_aside = |worker: &Worker| worker.is_taken || worker.is_emptying(now);
+        if self.kind != PoolKind::Fleet
+            || job.terms.group_max != Some(0)
+            || self.workers.iter().any(is_set_aside)
+        {
+            return;
+        }
+        let need = self.need(tool, Work::Job, now);
+        let is_eligible = |worker: &&Worker| {
+            let mut calls = worker.running.values();
+            worker.version == job.terms.version && calls.all(|it| now < it.assigned + EMPTYING_MAX)
+        };
+        let chosen = self
+            .usable(&need)
+            .filter(is_eligible)
+            .min_by_key(|it| it.running.len());
+        if let Some(worker) = chosen.map(Worker::key).and_then(|key| self.worker_mut(key)) {
+            worker.emptying = Some(Emptying {
+                job_id: job.id().to_owned(),
+                tool: tool.to_owned(),
+                until: now + EMPTYING_MAX,
+            });
+        }
+    }
+
+    /// The id of the job for which a worker is being emptied.
+    pub(crate) fn awaited_suspect(&self, now: Instant) -> Option<&str> {
+        let worker = self.workers.iter().find(|worker| worker.is_emptying(now))?;
+        Some(&worker.emptying.as_ref()?.job_id)
+    }
+
+    /// That job no longer needs a worker.
+    pub(crate) fn stop_emptying(&mut self, now: Instant) {
+        self.workers.iter_mut().for_each(|it| it.emptying = None);
+        self.dispatch_waiting(now);
     }
 }

@@ -10,6 +10,7 @@ use snakepit_proto::worker::{ChunkCredits, Heartbeat, HeartbeatAck};
 use crate::call::{CallContext, CallOutcome, CallResult};
 use crate::connection::WorkerKey;
 use crate::error::CallError;
+use crate::kind::PoolKind;
 use crate::reasons::RetireReason;
 use crate::state::pulse::Pulse;
 use crate::state::workers::lost;
@@ -54,11 +55,12 @@ impl State {
                 worker.connection.retire(RetireReason::Calls);
             }
         }
+        worker.drain_if_retired();
         if worker.draining || has_no_successor {
             worker.kill_if_stuck(true);
         }
         let call = &running.ticket.call;
-        if worker.is_external() {
+        if worker.kind.is_external() {
             result.used.clear();
             result.asked.clear();
             result.tails.clear();
@@ -104,7 +106,9 @@ impl State {
         } else {
             self.record_success(&ticket);
             self.record_outcome(key, ticket.call.tool(), &result, now);
-            self.quarantine.acquit(&ticket);
+            if let Some(version) = ticket.job_version() {
+                self.record_acceptance(version, ticket.call.tool(), &result);
+            }
             Ok(CallOutcome {
                 queued_us: u64::try_from(queue_time.as_micros()).unwrap_or(u64::MAX),
                 result,
@@ -177,15 +181,32 @@ impl State {
         // Its successor would be just as large, so an idle pool would reload forever.
         if is_large && !(worker.started_large && worker.calls == 0) {
             worker.connection.retire(RetireReason::Memory);
+            // More work would make it grow further.
+            if worker.kind == PoolKind::Fleet {
+                let _ = worker.connection.drain_request.set(());
+            }
         }
         if worker.is_too_old(settings.recycle_age_ms, now) {
             worker.connection.retire(RetireReason::Age);
         }
-        let is_external = worker.is_external();
-        if is_external {
-            worker.pulse = Some(Pulse::of(beat));
-            self.dispatch_waiting(now);
+        if worker.kind == PoolKind::Fleet {
+            if beat.slots > 0 {
+                worker.set_slots(beat.slots);
+            }
+            if beat.is_stuck {
+                worker.connection.retire(RetireReason::Stuck);
+            }
+            worker.drain_if_retired();
         }
+        let is_external = worker.kind.is_external();
+        worker.pulse = is_external.then(|| Pulse::of(beat));
+        let known = beat
+            .blocked_tools
+            .iter()
+            .filter(|it| worker.tools.spec(it).is_some());
+        worker.blocked_tools = known.cloned().collect();
+        self.recall_from_blocked(now);
+        self.dispatch_waiting(now);
         let ack = HeartbeatAck {
             number: beat.number,
             starts_no_jobs: is_external && starts_no_jobs,

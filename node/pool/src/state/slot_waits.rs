@@ -12,7 +12,7 @@ use crate::state::State;
 impl State {
     /// Whether other work waits for anything that an attempt of this tool holds.
     pub(crate) fn needs_slots_of(&self, tool: &str, demand: &Demand<'_>, now: Instant) -> bool {
-        let is_full = self.free_for(tool) == 0;
+        let is_full = self.usable_slots(tool, now).unwrap_or(0) == 0;
         // Without a queue, a call would be rejected before it could ask for the slot.
         let calls_wait =
             self.settings.queue_max == 0 || demand.pools_with_queues.contains(&self.settings.name);
@@ -32,7 +32,9 @@ impl State {
     pub(crate) fn reclaim_slots(&mut self, demand: &Demand<'_>, now: Instant) {
         for index in 0..self.workers.len() {
             let worker = &self.workers[index];
-            let is_leaving = worker.draining || worker.connection.retire_reason.initialized();
+            let is_leaving = worker.draining
+                || worker.is_emptying(now)
+                || worker.connection.retire_reason.initialized();
             let mut needed_by_tool = HashMap::new();
             let mut keys = Vec::new();
             // A control message would overtake a call that wasn't sent yet.

@@ -78,7 +78,7 @@ pub(crate) struct Ticket {
     pub(crate) deadline: Instant,
     /// When it must have left the queue.
     pub(super) queue_deadline: Instant,
-    /// For a suspect job: how many equally suspect jobs a worker may run, including this one. 0: it runs alone.
+    /// See [`JobTerms::group_max`](crate::JobTerms::group_max).
     pub(super) group_max: Option<usize>,
     pub(crate) admitted: Instant,
     /// How the call is bound to its worker, if it names one.
@@ -110,7 +110,7 @@ impl Ticket {
             bytes: call.request.encoded_len(),
             deadline: call.deadline.unwrap_or(now + timeout),
             queue_deadline: now + queue_timeout,
-            group_max: None,
+            group_max: call.job.as_ref().and_then(|job| job.terms.group_max),
             call: Box::new(call),
             admitted: now,
             affinity: settings.affinity,
@@ -138,15 +138,14 @@ impl Ticket {
         self.call.job.as_deref()
     }
 
-    /// Whether only some of the workers that have its tool may run it.
+    /// Whether it may find no worker where other work of its tool and [`Self::job_version`] would.
     pub(super) fn is_selective(&self) -> bool {
-        self.group_max.is_some() || self.job().is_some_and(|job| !job.codes.is_empty())
+        self.group_max.is_some() || self.call.version != 0
     }
 
-    /// Whether a worker with this code identity may run it.
-    pub(super) fn accepts_code(&self, code: &String) -> bool {
-        self.job()
-            .is_none_or(|job| job.codes.is_empty() || job.codes.contains(code))
+    /// The version whose rules a job was claimed with. None for a call.
+    pub(super) fn job_version(&self) -> Option<u64> {
+        self.job().map(|job| job.terms.version)
     }
 
     pub(super) fn is_job(&self) -> bool {

@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use prost::Message as _;
 use snakepit_machine::{WorkerLabel, is_code};
-use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{Calls, Cancel, Hello};
 
 use crate::call::DueValues;
 use crate::connection::{Connection, WorkerKey};
+use crate::kind::PoolKind;
 use crate::reasons::{KillReason, RetireReason};
 use crate::state::pulse::Pulse;
+use crate::state::streak::Streak;
+use crate::state::tool_set::ToolSet;
 use crate::state::{CallKey, STALL, Ticket};
 
 /// Maximum number and total size of the calls in one message.
@@ -115,43 +116,22 @@ impl Lane {
     }
 }
 
-/// The consecutive exceptions of one tool in one worker.
-pub(super) struct Streak {
-    pub(super) exceptions: u32,
-    /// The worker is failing from this many on.
-    pub(super) threshold: u32,
-    /// The tool's successes in other workers since the streak began.
-    pub(super) successes: u64,
-    /// When the latest of them came, or when the worker began failing.
-    pub(super) evidence_at: Instant,
-    /// The successes and the time when the worker last got a call of the tool.
-    pub(super) last_call: (u64, Instant),
-}
-
-/// The tools of a worker. Workers of a pool with equal tools share them.
-pub(crate) struct ToolSet {
-    pub(crate) specs: Vec<ToolSpec>,
-    pub(super) names: BTreeSet<String>,
-    /// The size of `specs` in a message.
-    pub(crate) bytes: usize,
-}
-
-impl ToolSet {
-    fn new(specs: Vec<ToolSpec>) -> Self {
-        Self {
-            names: specs.iter().map(|spec| spec.name.clone()).collect(),
-            bytes: specs.iter().map(ToolSpec::encoded_len).sum(),
-            specs,
-        }
-    }
+/// A fleet's worker gets no new work, so that a job can have it to itself.
+pub(super) struct Emptying {
+    pub(super) job_id: String,
+    pub(super) tool: String,
+    pub(super) until: Instant,
 }
 
 pub(crate) struct Worker {
     pub(crate) id: String,
+    pub(crate) kind: PoolKind,
     pub(crate) connection: Arc<Connection>,
     /// What the worker reported when it connected for the first time, except its tools.
     pub(crate) hello: Hello,
     pub(crate) tools: Arc<ToolSet>,
+    /// See [`ToolVersion::id`](crate::ToolVersion::id).
+    pub(crate) version: u64,
     /// Its labels for the tools that declare a version, and for all others.
     labels: (HashMap<String, Arc<str>>, Arc<str>),
     /// Maximum number of running calls.
@@ -175,6 +155,8 @@ pub(crate) struct Worker {
     pub(super) outdated_tools: BTreeSet<String>,
     /// The tools whose last call here has raised.
     pub(super) streaks: BTreeMap<String, Streak>,
+    /// The tools whose event loop was blocked at its last heartbeat.
+    pub(crate) blocked_tools: BTreeSet<String>,
     /// Number of its calls that are attempts of jobs or reservations.
     pub(crate) jobs: usize,
     /// Number of its reservations.
@@ -182,11 +164,14 @@ pub(crate) struct Worker {
     /// Whether it is the pool's extra worker, which runs only suspect jobs.
     pub(crate) is_quarantine: bool,
     /// Whether it has a job that must run alone.
-    is_taken: bool,
+    pub(super) is_taken: bool,
+    pub(super) emptying: Option<Emptying>,
+    /// In a fleet: the order of the last call that it got before it was retired.
+    pub(super) retired_after: Option<u64>,
     pub(crate) draining: bool,
     /// The stream broke, and the worker may connect again.
     pub(crate) reconnecting: bool,
-    /// Until then, other workers get calls first, because this place had too many crashes.
+    /// Until then, it is a last resort, because this place had too many crashes.
     pub(crate) tainted_until: Option<Instant>,
     /// Whether the worker was told to send telemetry.
     pub(super) telemetry_enabled: bool,
@@ -210,17 +195,11 @@ impl Worker {
     /// A worker that has sent its hello. The settings of the connection limit its slots and credits.
     pub(crate) fn new(
         connection: Arc<Connection>,
+        kind: PoolKind,
         id: String,
         mut hello: Hello,
         now: Instant,
     ) -> Self {
-        let settings = &connection.settings;
-        let slots = hello.slots.clamp(1, settings.slots);
-        let credits_max = match hello.revision {
-            // Such a worker would also cancel calls that have begun if the node asked for them back.
-            0 => slots,
-            _ => settings.credits().max(slots),
-        };
         if !is_code(&hello.code) {
             hello.code.clear();
         }
@@ -237,13 +216,16 @@ impl Worker {
             .iter()
             .filter_map(|spec| Some((spec.name.clone(), label(spec.metadata.get("version")?))));
         let labels = (versioned.collect(), label(""));
-        Self {
+        let tools = ToolSet::new(std::mem::take(&mut hello.tools));
+        let mut worker = Self {
             id,
+            kind,
             labels,
             connection,
-            tools: Arc::new(ToolSet::new(std::mem::take(&mut hello.tools))),
-            slots: slots as usize,
-            credits: hello.credits.clamp(slots, credits_max) as usize,
+            version: tools.version(if kind.is_external() { &hello.code } else { "" }),
+            tools: Arc::new(tools),
+            slots: 0,
+            credits: 0,
             single_thread_tools: hello.single_thread_tools.drain(..).collect(),
             hello,
             principal: String::new(),
@@ -251,14 +233,17 @@ impl Worker {
             unsent: VecDeque::new(),
             control: VecDeque::new(),
             calls_assigned: 0,
-            all: Lane::new(slots as usize, now),
+            all: Lane::new(0, now),
             thread: Lane::new(1, now),
             outdated_tools: BTreeSet::new(),
             streaks: BTreeMap::new(),
+            blocked_tools: BTreeSet::new(),
             jobs: 0,
             reserved: 0,
             is_quarantine: false,
             is_taken: false,
+            emptying: None,
+            retired_after: None,
             draining: false,
             reconnecting: false,
             tainted_until: None,
@@ -272,13 +257,27 @@ impl Worker {
             rss_bytes: 0,
             started_large: false,
             events_dropped: 0,
-        }
+        };
+        worker.set_slots(worker.hello.slots);
+        worker
+    }
+
+    pub(super) fn set_slots(&mut self, slots: u32) {
+        let settings = &self.connection.settings;
+        let slots = slots.clamp(1, settings.slots);
+        let credits_max = match self.hello.revision {
+            // Such a worker would also cancel calls that have begun if the node asked for them back.
+            0 => slots,
+            _ => settings.credits().max(slots),
+        };
+        self.credits = self.hello.credits.clamp(slots, credits_max) as usize;
+        (self.slots, self.all.slots) = (slots as usize, slots as usize);
     }
 
     /// What the log says about this worker in calls of a tool, see [`WorkerLabel`].
     pub(super) fn label(&self, tool: &str) -> Arc<str> {
         let (versioned, plain) = &self.labels;
-        let is_named = self.tools.names.contains(tool);
+        let is_named = self.tools.spec(tool).is_some();
         let tool = if is_named { tool } else { ANY_TOOL };
         versioned.get(tool).unwrap_or(plain).clone()
     }
@@ -291,21 +290,26 @@ impl Worker {
         !self.draining && !self.reconnecting
     }
 
-    /// Whether this node may send it jobs. They can wait, so even the last worker gets none while it is silent.
-    pub(super) fn wants_jobs(&self) -> bool {
-        self.is_ready() && !self.is_secondary() && !self.is_silent()
+    /// Whether its standing may depend on the alternatives.
+    pub(super) fn is_troubled(&self) -> bool {
+        !self.streaks.is_empty() || !self.blocked_tools.is_empty() || self.is_silent()
     }
 
-    /// Whether the worker may get new calls.
-    pub(super) fn accepts_calls(&self) -> bool {
-        // The order to kill stays, even if the cancelled call ends a moment later.
-        self.is_ready() && !self.is_taken && !self.connection.kill_reason.initialized()
-    }
-
-    /// Whether it has reached `recycle_calls` or `recycle_rss_bytes`, and only serves until its successor is ready.
+    /// Whether it has reached `recycle_calls` or `recycle_rss_bytes`, and only serves until its successor is ready. In a fleet,
+    /// none starts before it has exited.
     pub(super) fn is_worn_out(&self) -> bool {
         let reason = self.connection.retire_reason.get();
         matches!(reason, Some(RetireReason::Calls | RetireReason::Memory))
+            && self.kind == PoolKind::Managed
+    }
+
+    pub(super) fn is_emptying(&self, now: Instant) -> bool {
+        self.emptying.as_ref().is_some_and(|it| now < it.until)
+    }
+
+    /// Whether it has been emptied for a job of this tool.
+    pub(super) fn awaits_suspect_of(&self, tool: &str) -> bool {
+        self.running.is_empty() && self.emptying.as_ref().is_some_and(|it| it.tool == tool)
     }
 
     /// Whether a call of this size fits into a message to the worker.
@@ -335,15 +339,12 @@ impl Worker {
         is_killed
     }
 
-    pub(crate) fn free(&self) -> usize {
-        if self.accepts_calls() {
-            self.slots.saturating_sub(self.running.len())
-        } else {
-            0
-        }
+    /// Its unoccupied slots, whatever its standing.
+    pub(super) fn free(&self) -> usize {
+        self.slots.saturating_sub(self.running.len())
     }
 
-    /// How many calls of a tool would start at once.
+    /// Those that calls of a tool could occupy together.
     pub(super) fn free_for(&self, tool: &str) -> usize {
         match self.is_single_thread(tool) {
             true => self.free().min(usize::from(self.thread.calls == 0)),
@@ -352,14 +353,20 @@ impl Worker {
     }
 
     pub(super) fn is_single_thread(&self, tool: &str) -> bool {
-        let tools = &self.single_thread_tools;
-        tools.contains(tool) || (tools.contains(ANY_TOOL) && !self.tools.names.contains(tool))
+        self.is_among(&self.single_thread_tools, tool)
+    }
+
+    pub(super) fn is_blocked(&self, tool: &str) -> bool {
+        !self.blocked_tools.is_empty() && self.is_among(&self.blocked_tools, tool)
+    }
+
+    fn is_among(&self, tools: &BTreeSet<String>, tool: &str) -> bool {
+        tools.contains(tool) || (tools.contains(ANY_TOOL) && self.tools.spec(tool).is_none())
     }
 
     /// Whether a quick call may wait here for other quick ones.
     pub(super) fn accepts_prefetch(&self, tool: &str) -> bool {
-        self.accepts_calls()
-            && self.running.len() < self.credits
+        self.running.len() < self.credits
             && self.all.is_moving()
             && (!self.is_single_thread(tool) || self.thread.is_moving())
     }
@@ -367,7 +374,7 @@ impl Worker {
     /// Whether a link may wait here for the links before it.
     pub(super) fn accepts_links(&self) -> bool {
         let is_stalled = self.all.stalled && !self.running.is_empty();
-        self.accepts_calls() && !is_stalled && self.running.len() < self.credits
+        !is_stalled && self.running.len() < self.credits
     }
 
     /// Whether calls wait inside the worker.
@@ -377,7 +384,7 @@ impl Worker {
 
     /// Whether the worker has this tool or accepts any name.
     pub(super) fn offers(&self, tool: &str) -> bool {
-        self.tools.names.contains(tool) || self.tools.names.contains(ANY_TOOL)
+        self.tools.spec(tool).is_some() || self.tools.spec(ANY_TOOL).is_some()
     }
 
     pub(crate) fn tainted(&self, now: Instant) -> bool {
@@ -396,7 +403,9 @@ impl Worker {
         }
         self.jobs += usize::from(held.ticket.is_job());
         self.reserved += usize::from(held.ticket.is_reservation());
-        self.is_taken |= held.ticket.group_max == Some(0);
+        if held.ticket.group_max == Some(0) {
+            (self.is_taken, self.emptying) = (true, None);
+        }
         self.running.insert(key, held);
     }
 
@@ -462,7 +471,7 @@ impl Worker {
         let mut calls = Vec::with_capacity(self.unsent.len().min(BATCH_MAX));
         let mut bytes = 0;
         // The node notes what other processes read, so that they cannot hide it.
-        let gets_values = !self.is_external() && self.hello.revision >= VALUES_SINCE;
+        let gets_values = !self.kind.is_external() && self.hello.revision >= VALUES_SINCE;
         while let Some(&key) = self.unsent.front() {
             // A call that was cancelled meanwhile is not sent.
             if let Some(running) = self.running.get_mut(&key) {

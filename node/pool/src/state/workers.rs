@@ -11,9 +11,11 @@ use snakepit_proto::worker::to_worker::Message;
 use crate::call::{CallResult, DueValues};
 use crate::connection::{Connection, WorkerKey};
 use crate::error::CallError;
+use crate::kind::PoolKind;
 use crate::reasons::KillReason;
-use crate::state::worker::{HeldCall, ToolSet, Worker};
-use crate::state::{AVERAGE_US_DEFAULT, CallKey, JOB_WAIT_MAX, State, Ticket, Tool};
+use crate::state::quarantine::record_crash;
+use crate::state::worker::{HeldCall, Worker};
+use crate::state::{AVERAGE_US_DEFAULT, CallKey, JOB_WAIT_MAX, State, Ticket, Tool, ToolSet};
 
 /// Why a worker lost its calls although it may connect again.
 const CONNECTION_BROKE: &str = "lost its connection during the call";
@@ -80,7 +82,7 @@ impl State {
     /// it also keeps the tools that only older workers have.
     fn adopt_tools(&mut self, newest: usize) {
         let mut sets: Vec<Arc<ToolSet>> = Vec::new();
-        if self.settings.is_fleet() {
+        if self.kind == PoolKind::Fleet {
             let mut workers = Vec::from_iter(&self.workers);
             workers.sort_by_key(|worker| worker.key());
             sets.extend(workers.into_iter().map(|worker| worker.tools.clone()));
@@ -182,7 +184,7 @@ impl State {
         let mut worker = self.workers.swap_remove(index);
         // No successor replaces an external process, so its tools and their marks must leave with it.
         let newest = (0..self.workers.len()).max_by_key(|index| self.workers[*index].key());
-        if let Some(newest) = newest.filter(|_| worker.is_external()) {
+        if let Some(newest) = newest.filter(|_| worker.kind.is_external()) {
             self.adopt_tools(newest);
         }
         self.compare_workers();
@@ -192,10 +194,10 @@ impl State {
             self.requeue(key, held, lost(&worker.id, cause, false), now);
         }
         let calls = worker.remove_calls(|_, _| true);
-        // The node cannot isolate jobs in processes that it does not start.
-        if !worker.is_external() {
+        // The process of an offer also runs the calls of other nodes, and nobody restarts it.
+        if worker.kind != PoolKind::Offer {
             let tickets: Vec<_> = calls.iter().map(|(_, held)| &held.ticket).collect();
-            self.quarantine.record_crash(&tickets);
+            record_crash(&tickets);
         }
         // A job or an impatient caller must not open the circuit for others.
         let blames_calls = calls.iter().all(|(_, held)| !held.ticket.is_job())
@@ -203,32 +205,6 @@ impl State {
         self.lose_calls(calls, &worker.id, cause, blames_calls, now);
         self.dispatch_waiting(now);
         self.refuse_if_no_workers();
-    }
-
-    fn compare_workers(&mut self) {
-        let size = |worker: &Worker| worker.connection.settings.message_bytes_max;
-        let mut pairs = self.workers.windows(2);
-        self.workers_differ = pairs.any(|pair| {
-            pair[0].tools.names != pair[1].tools.names || size(&pair[0]) != size(&pair[1])
-        });
-        // External processes are not replaced, so their versions may differ forever.
-        let own = self.regular().filter(|worker| !worker.is_external());
-        let Some(newest) = own.max_by_key(|it| it.key()).map(|it| it.tools.clone()) else {
-            return;
-        };
-        let is_outdated = |old: &&ToolSpec| {
-            let mut specs = newest.specs.iter();
-            specs.any(|new| new.name == old.name && new.input_schema_json != old.input_schema_json)
-        };
-        for worker in &mut self.workers {
-            worker.outdated_tools.clear();
-            if !Arc::ptr_eq(&worker.tools, &newest) {
-                let outdated = worker.tools.specs.iter().filter(is_outdated);
-                worker
-                    .outdated_tools
-                    .extend(outdated.map(|spec| spec.name.clone()));
-            }
-        }
     }
 
     /// Refuse the calls that are bound to a worker which accepts no more calls.

@@ -118,7 +118,7 @@ impl Shared {
             let (tainted_until, is_quarantine) = (expected.tainted_until, expected.is_quarantine);
             drop(workers);
             let id = hello.worker_id.clone();
-            let mut worker = Worker::new(connection.clone(), id, hello, Instant::now());
+            let mut worker = Worker::new(connection.clone(), pool.kind, id, hello, Instant::now());
             (worker.tainted_until, worker.is_quarantine) = (tainted_until, is_quarantine);
             // If the start was aborted, this drops `admitted`.
             let _ = arrival.send(Arrival { worker, admitted });

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use snakepit_machine::{
     Body, JobRules, RejectionKind, StartJob, StartPacedJob, StopOutcome, attempt_id,
 };
+use snakepit_proto::peer::{DeclinedJob, FindJobsRequest};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::commands::{loss_reason, stop_job};
 use super::consensus::Consensus;
 use super::liveness::{Liveness, NOT_BEGUN};
-use super::tuning::{CLAIM_PATIENCE, OFFERS_INTERVAL, RETRY_PAUSE};
+use super::tuning::{CLAIM_PATIENCE, FIND_TIMEOUT, OFFERS_INTERVAL, RETRY_PAUSE};
 use super::window::JobLoad;
 use super::workers::{Attempt, Ending, ReadyJob, Reservation as _, Start, Stop, Workers};
 use crate::ProposeError;
@@ -124,7 +125,7 @@ impl<W: Workers> Attempts<W> {
                     .await
             }
             Err(NotBegun::NoAttempt) => None,
-            Err(NotBegun::Refused) => return self.pause(&mut reservation).await,
+            Err(NotBegun::Refused) => return self.skip(&attempt.job, &mut reservation).await,
             Err(NotBegun::Claimed) => {
                 Some((StopOutcome::Returned { pause_ms: 0 }, NOT_BEGUN.to_owned()))
             }
@@ -154,6 +155,34 @@ impl<W: Workers> Attempts<W> {
         runtime::next_interval(OFFERS_INTERVAL, &self.closing).await;
     }
 
+    /// Let other pools have a job, and take no other in its place for a moment.
+    async fn skip(&self, job: &ReadyJob, reservation: &mut W::Reservation) {
+        reservation.free_slot();
+        self.decline(job, None).await;
+        self.pause(reservation).await;
+    }
+
+    /// Tell the leader that this pool won't claim a job. Returns false if the job may stay reserved.
+    pub(super) async fn decline(&self, job: &ReadyJob, unsuited_view: Option<u64>) -> bool {
+        let key = job.row.ready_key();
+        let request = FindJobsRequest {
+            node_id: self.group.node,
+            pool: job.pool.clone(),
+            declined: Some(DeclinedJob {
+                tool: key.queue.tool,
+                pool: key.queue.pool,
+                principal: key.queue.principal,
+                order: key.order,
+                session_id: key.session_id,
+                name: key.name,
+                unsuited_view,
+            }),
+            ..FindJobsRequest::default()
+        };
+        let response = runtime::timeout(FIND_TIMEOUT, self.group.leader.find_jobs(request)).await;
+        matches!(response, Ok(Some(response)) if response.knows_declines)
+    }
+
     /// The rules and the next time for the claim; `None` if the job is not claimed.
     async fn prepare(
         &self,
@@ -164,9 +193,20 @@ impl<W: Workers> Attempts<W> {
             Start::Claim { rules, next_ms } if reservation.granted().await => {
                 return Some((rules, next_ms));
             }
-            Start::Claim { .. } => return None,
+            Start::Claim { .. } => {
+                reservation.free_slot();
+                self.decline(job, None).await;
+                return None;
+            }
             Start::Skip => {
-                self.pause(reservation).await;
+                self.skip(job, reservation).await;
+                return None;
+            }
+            Start::Unsuited(view) => {
+                reservation.free_slot();
+                if !self.decline(job, Some(view)).await {
+                    self.pause(reservation).await;
+                }
                 return None;
             }
             Start::Cancel(reason) => (StopOutcome::Cancelled, reason),

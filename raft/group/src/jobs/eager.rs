@@ -49,6 +49,7 @@ impl<W: Workers> Attempts<W> {
             session_id: row.session_id.clone(),
             name: row.name.clone(),
             pool: pool.name,
+            version: pool.version,
             row: Arc::new(row),
             rate: tool.rate,
         };
@@ -89,18 +90,22 @@ impl<W: Workers> Attempts<W> {
             let is_eligible = job.pool == pool.name || (job.pool.is_empty() && tool.is_default);
             is_eligible.then_some((pool, tool))
         });
-        // Several pools take turns, which the leader arranges.
+        // Several pools or versions take turns, which the leader arranges.
         let (Some((pool, tool)), None) = (pools.next(), pools.next()) else {
             return None;
         };
         let has_ready_jobs = |tool: &ToolOffer| index.has_ready_jobs_of(&tool.name);
         let overtakes = pool.tools.iter().any(has_ready_jobs);
-        let JobCapacity { shares, large, .. } = self.workers.capacity(&pool.name).now_or_never()?;
+        let JobCapacity { shares, large, .. } = self
+            .workers
+            .capacity(&pool.name, pool.version)
+            .now_or_never()?;
         let is_next = match overtakes {
             true => lock(&window_of(&pool.name)).is_minor(&job.tool, large?),
             false => !is_busier,
         };
         (is_next
+            && !tool.is_last_resort
             && large.is_none_or(|it| admits_anybody(it.slots, shares))
             && self.workers.has_free_slot(&pool.name))
         .then_some((pool, tool))

@@ -3,7 +3,7 @@
 use std::io;
 
 use snakepit_proto::capacity::SLOT_SHARES;
-use snakepit_proto::peer::FindJobsResponse;
+use snakepit_proto::peer::{FindJobsResponse, Suggestion};
 use snakepit_storage::StateStorage;
 use tokio::sync::mpsc;
 
@@ -38,6 +38,9 @@ pub(super) async fn serve(group: Consensus, mut requests: mpsc::Receiver<Waiting
         let is_leader = leadership.leader() == Some(leadership.local);
         let (mut queues, now) = (known.take().unwrap_or_default(), Instant::now());
         queues.update(index.take_queue_changes(is_leader), now);
+        for waiting in &mut waiting {
+            queues.decline(&mut waiting.request);
+        }
         waiting.retain(|waiting| is_leader && !waiting.reply.is_closed());
         for ((node, pool), slots) in index.drain_taken_slots() {
             let requests = waiting.iter_mut().map(|waiting| &mut waiting.request);
@@ -51,7 +54,7 @@ pub(super) async fn serve(group: Consensus, mut requests: mpsc::Receiver<Waiting
         let gets_none =
             |it: &mut Waiting| it.request.room == 0 || (!has_jobs && it.deadline <= now);
         for waiting in waiting.extract_if(.., gets_none) {
-            let _ = waiting.reply.send(FindJobsResponse::default());
+            let _ = waiting.reply.send(response(Vec::new(), 0));
         }
         if waiting.is_empty() || !has_jobs {
             known = is_leader.then_some(queues);
@@ -80,7 +83,7 @@ fn answer(
     now_ms: u64,
 ) -> io::Result<Vec<Waiting>> {
     let mut left = Vec::new();
-    asked.sort_by_cached_key(|waiting| queues.order_of(&waiting.request));
+    asked.sort_by_cached_key(|waiting| queues.order_of(&waiting.request, index));
     for waiting in asked {
         let jobs = queues.choose(store, index, &waiting.request, now, now_ms)?;
         if jobs.is_empty() && now < waiting.deadline {
@@ -89,7 +92,15 @@ fn answer(
         }
         let index = store.applied()?.last.map_or(0, |id| id.index);
         // If the sender has gone, the reservations end by themselves.
-        let _ = waiting.reply.send(FindJobsResponse { jobs, index });
+        let _ = waiting.reply.send(response(jobs, index));
     }
     Ok(left)
+}
+
+fn response(jobs: Vec<Suggestion>, index: u64) -> FindJobsResponse {
+    FindJobsResponse {
+        jobs,
+        index,
+        knows_declines: true,
+    }
 }

@@ -1,266 +1,203 @@
-//! Hands out the ready jobs of one tool round-robin by user, then principal. So a backlog delays others by one job in each
-//! round, however many principals and sessions its user has.
+//! The ready jobs of one tool and pool, and who has them.
+//!
+//! The leader doesn't know which code can run a job, so it lets the nodes decide. Each *view*, which is a version of the code
+//! together with the other versions that its node knows, has its own cursor in the same stored queues. If a version declines a
+//! job as unsuited, the job just stays behind that cursor. So one version's backlog costs no memory, and doesn't hide later jobs
+//! from the others. When versions come or go, the views change, and new cursors start from the beginning.
+//!
+//! A job that a pool declines for any other reason goes to other pools at once, and to that one after its reservation.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
-use std::ops::Bound;
 
-use snakepit_machine::JobQueue;
 use snakepit_storage::StateStorage;
 
-use super::rotation::Rotation;
+use super::cursor::{Cursor, LaneId, QueuedJob};
+use super::tuning::CURSOR_LIFETIME;
 use crate::runtime::Instant;
-use crate::store::job_index::Place;
-use crate::store::job_usage::{Held, PoolId, Usage, user_of};
+use crate::store::job_usage::{Held, PoolId, Usage};
 
-/// Maximum number of queues of one lane in memory. If it has more, they are searched on disk.
-const QUEUES_MAX: usize = 1_024;
-/// The memory that the queues of one lane share for indexing their sessions.
-const LANE_BYTES_MAX: usize = 16 << 20;
-
-/// A tool, and the pool that its jobs name.
-pub(super) type LaneId = (String, String);
-
-/// The queues of one tool and pool. There is one for each principal.
 #[derive(Default)]
 pub(super) struct Lane {
-    /// The index of each queue that may have unreserved jobs, by principal. `None` if there are too many queues.
-    rotations: Option<BTreeMap<String, Rotation>>,
-    round: Round,
-    /// How often it was searched on disk.
-    disk_searches: usize,
-    /// For each user, the principal that has had its last turn, unless that was the user's own name.
-    last_principals: BTreeMap<String, String>,
+    /// By view, each with the time of its last request.
+    cursors: BTreeMap<u64, (Cursor, Instant)>,
+    /// The jobs that a pool is about to claim.
+    reserved: BTreeMap<QueuedJob, (Reservation, Circulation)>,
+    /// The jobs that some pools have declined, and that no other has taken yet.
+    declined: BTreeMap<QueuedJob, Circulation>,
     /// The number of its last turn.
     pub(super) last_turn: u64,
-    /// When the reservation of each suggested job ends and which pool has it, by principal and place.
-    pub(super) reserved: BTreeMap<(String, Place), (Instant, PoolId)>,
 }
 
-/// How far the users of a lane have taken their turns. Queues are sorted by principal, which is `USER` or `USER/DECLARED`.
-#[derive(Clone, Default)]
-struct Round {
-    /// The round goes on with the first queue after this.
-    after: Option<String>,
-    /// The users that have had their turn, and may have later queues: `ann-2` lies between `ann` and `ann/web`.
-    served: Vec<String>,
+/// Who gets a suggested job, and until when.
+#[derive(Clone)]
+pub(super) struct Reservation {
+    pub(super) pool: PoolId,
+    pub(super) version: u64,
+    pub(super) view: u64,
+    pub(super) end: Instant,
+    /// Whether the pool would report that it declines the job.
+    pub(super) reports_declines: bool,
 }
 
-impl Round {
-    /// Move past a queue, and those of its user that follow it. Returns the user, unless it has had its turn.
-    fn pass<'a>(&mut self, principal: &'a str) -> Option<&'a str> {
-        let user = user_of(principal);
-        self.after = Some(match user == principal {
-            true => principal.to_owned(),
-            false => format!("{user}/{}", char::MAX).max(principal.to_owned()),
-        });
-        self.served
-            .retain(|name| principal.starts_with(name.as_str()));
-        if self.served.iter().any(|name| name == user) {
-            return None;
+/// Where a job has been since it was first suggested.
+struct Circulation {
+    /// The views whose cursors have passed it, and get it back if nobody claims it.
+    views: Vec<u64>,
+    /// Each pool with its version.
+    declined_by: Vec<(PoolId, u64)>,
+    /// The end of its first reservation. From then on, those pools may get it again.
+    end: Instant,
+}
+
+impl Circulation {
+    fn is_declined_by(&self, asker: &Reservation) -> bool {
+        let mut pools = self.declined_by.iter();
+        pools.any(|(pool, version)| *pool == asker.pool && *version == asker.version)
+    }
+
+    fn add_view(&mut self, view: u64) {
+        if !self.views.contains(&view) {
+            self.views.push(view);
         }
-        self.served.push(user.to_owned());
-        Some(user)
     }
 }
 
 impl Lane {
-    pub(super) fn read(store: &impl StateStorage, id: &LaneId) -> io::Result<Self> {
-        Ok(Self {
-            rotations: list_queues(store, id)?,
-            ..Self::default()
-        })
-    }
-
-    pub(super) fn may_have_jobs(&self) -> bool {
-        self.rotations.as_ref().is_none_or(|all| !all.is_empty())
-    }
-
-    /// Note that a job is ready and not reserved.
-    pub(super) fn add(&mut self, (principal, place): (String, Place)) {
-        let Some(rotations) = &mut self.rotations else {
-            return;
+    /// Whether a view may find a job here. Call this before [`Self::reserve`].
+    pub(super) fn open(
+        &mut self,
+        store: &impl StateStorage,
+        id: &LaneId,
+        view: u64,
+        now: Instant,
+    ) -> io::Result<bool> {
+        let (cursor, asked_at) = match self.cursors.entry(view) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert((Cursor::read(store, id)?, now)),
         };
-        let rotation = rotations.entry(principal);
-        rotation
-            .or_insert_with(|| Rotation::starting_at(place.0))
-            .add(place);
-        if rotations.len() > QUEUES_MAX {
-            self.rotations = None;
+        *asked_at = now;
+        Ok(cursor.may_have_jobs() || !self.declined.is_empty())
+    }
+
+    /// Note that a job is ready. A cursor may have found it already.
+    pub(super) fn add(&mut self, job: QueuedJob) {
+        let reserved = self.reserved.get_mut(&job).map(|it| &mut it.1);
+        match reserved.or_else(|| self.declined.get_mut(&job)) {
+            Some(circulation) => self.cursors.keys().for_each(|it| circulation.add_view(*it)),
+            None => self
+                .cursors
+                .values_mut()
+                .for_each(|it| it.0.add(job.clone())),
         }
     }
 
     /// Note that a job is no longer ready.
-    pub(super) fn remove(&mut self, job: &(String, Place)) {
+    pub(super) fn remove(&mut self, job: &QueuedJob) {
         self.reserved.remove(job);
-        let (principal, place) = job;
-        if let Some(rotation) = self
-            .rotations
-            .as_mut()
-            .and_then(|all| all.get_mut(principal))
-        {
-            rotation.remove(place);
-        }
+        self.declined.remove(job);
+        self.cursors.values_mut().for_each(|it| it.0.remove(job));
     }
 
-    /// The first job that is not reserved, from the user whose turn it is. Those who hold too much lose their turn.
-    pub(super) fn next_job(
+    /// Reserve the next job that the pool admits.
+    pub(super) fn reserve(
         &mut self,
         store: &impl StateStorage,
         id: &LaneId,
         usage: &Usage,
         admits: impl Fn(Held) -> bool,
-    ) -> io::Result<Option<(String, Place)>> {
-        if self.rotations.is_none() {
-            // Counting the queues again costs about as much as this many searches.
-            self.disk_searches += 1;
-            if self.disk_searches.is_multiple_of(QUEUES_MAX) {
-                self.rotations = list_queues(store, id)?;
-            }
-        }
-        let mut round = self.round.clone();
-        let mut is_from_start = round.after.is_none();
-        loop {
-            let next = self.next_queue(store, id, round.after.as_deref())?;
-            let Some(principal) = next else {
-                if is_from_start {
-                    // It has no queues at all.
-                    if round.after.is_none() {
-                        self.rotations = Some(BTreeMap::new());
-                    }
-                    return Ok(None);
-                }
-                (round, is_from_start) = (Round::default(), true);
-                continue;
-            };
-            let Some(user) = round.pass(&principal) else {
-                continue;
-            };
-            // If even a first job must wait, skip the user's principals, which could be millions.
-            let first = Held {
-                principal: 0,
-                ..usage.held(&id.0, user)
-            };
-            let may_start = |principal: &str| admits(usage.held(&id.0, principal));
-            if admits(first)
-                && let Some(job) =
-                    self.next_of_user(store, id, user, user == principal, may_start)?
-            {
-                self.round = round;
-                return Ok(Some(job));
-            }
-        }
-    }
-
-    /// The first job that is not reserved, from the principal of a user whose turn it is. The queue under the user's own
-    /// name comes last.
-    fn next_of_user(
-        &mut self,
-        store: &impl StateStorage,
-        id: &LaneId,
-        user: &str,
-        mut has_own_queue: bool,
-        may_start: impl Fn(&str) -> bool,
-    ) -> io::Result<Option<(String, Place)>> {
-        let prefix = format!("{user}/");
-        let mut after = self.last_principals.get(user).cloned();
-        let mut is_from_start = after.is_none();
-        loop {
-            let from = after.as_deref().unwrap_or(&prefix);
-            let next = self.next_queue(store, id, Some(from))?;
-            if let Some(principal) = next.filter(|name| name.starts_with(&prefix)) {
-                if may_start(&principal)
-                    && let Some(place) = self.take(store, id, &principal)?
-                {
-                    self.last_principals.remove(user);
-                    if self.last_principals.len() == QUEUES_MAX {
-                        self.last_principals.pop_first();
-                    }
-                    self.last_principals
-                        .insert(user.to_owned(), principal.clone());
-                    return Ok(Some((principal, place)));
-                }
-                after = Some(principal);
-                continue;
-            }
-            if std::mem::take(&mut has_own_queue)
-                && may_start(user)
-                && let Some(place) = self.take(store, id, user)?
-            {
-                self.last_principals.remove(user);
-                return Ok(Some((user.to_owned(), place)));
-            }
-            if is_from_start {
-                return Ok(None);
-            }
-            (after, is_from_start) = (None, true);
-        }
-    }
-
-    /// The next job of a queue that is not reserved.
-    fn take(
-        &mut self,
-        store: &impl StateStorage,
-        (tool, pool): &LaneId,
-        principal: &str,
-    ) -> io::Result<Option<Place>> {
-        let queue = JobQueue {
-            tool: tool.clone(),
-            pool: pool.clone(),
-            principal: principal.to_owned(),
+        reservation: &Reservation,
+    ) -> io::Result<Option<QueuedJob>> {
+        let view = &reservation.view;
+        let is_wanted = |(job, it): &(&QueuedJob, &Circulation)| {
+            it.views.contains(view)
+                && !it.is_declined_by(reservation)
+                && admits(usage.held(&id.0, &job.0))
         };
-        let read = |range, limit| store.ready_jobs(&queue, range, limit);
-        let bytes_max = self
-            .rotations
-            .as_ref()
-            .map_or(0, |all| LANE_BYTES_MAX / all.len().max(1));
-        let mut temporary = Rotation::starting_at(0);
-        let rotation = match &mut self.rotations {
-            Some(rotations) => rotations.entry(principal.to_owned()).or_default(),
-            None => &mut temporary,
+        let mut job = self.declined.iter().find(is_wanted).map(|it| it.0.clone());
+        if let (None, Some((cursor, _))) = (&job, self.cursors.get_mut(view)) {
+            let mut is_reserved = |job: &QueuedJob| {
+                let reserved = self.reserved.get_mut(job).map(|it| &mut it.1);
+                let declined = self.declined.get_mut(job);
+                let declined = declined.filter(|it| it.is_declined_by(reservation));
+                reserved.or(declined).map(|it| it.add_view(*view)).is_some()
+            };
+            job = cursor.next_job(store, id, usage, admits, &mut is_reserved)?;
+        }
+        if let Some(job) = &job {
+            let mut circulation = self.declined.remove(job).unwrap_or(Circulation {
+                views: Vec::new(),
+                declined_by: Vec::new(),
+                end: reservation.end,
+            });
+            circulation.add_view(*view);
+            self.reserved
+                .insert(job.clone(), (reservation.clone(), circulation));
+        }
+        Ok(job)
+    }
+
+    /// A pool won't claim a job. `unsuited_view` is its view, if it leaves the job to other versions.
+    pub(super) fn decline(&mut self, job: QueuedJob, pool: &PoolId, unsuited_view: Option<u64>) {
+        let Entry::Occupied(entry) = self.reserved.entry(job) else {
+            return;
         };
-        while let Some(place) = rotation.take(&read, bytes_max)? {
-            // An index doesn't know about the reservations that are older than itself.
-            let job = (principal.to_owned(), place);
-            if !self.reserved.contains_key(&job) {
-                return Ok(Some(job.1));
+        // The report is late, and another pool has the job by now.
+        if entry.get().0.pool != *pool {
+            return;
+        }
+        let (job, (reservation, mut circulation)) = entry.remove_entry();
+        // If the versions have changed since the request, the decision isn't that view's.
+        if unsuited_view == Some(reservation.view) {
+            circulation.views.retain(|it| *it != reservation.view);
+        } else {
+            circulation
+                .declined_by
+                .push((reservation.pool, reservation.version));
+        }
+        match circulation.declined_by.is_empty() {
+            true => self.give_back(job, &circulation),
+            false => drop(self.declined.insert(job, circulation)),
+        }
+    }
+
+    fn give_back(&mut self, job: QueuedJob, circulation: &Circulation) {
+        for view in &circulation.views {
+            if let Some((cursor, _)) = self.cursors.get_mut(view) {
+                cursor.add(job.clone());
             }
         }
-        if let Some(rotations) = &mut self.rotations {
-            rotations.remove(principal);
-        }
-        Ok(None)
     }
 
-    /// The principal of the next queue.
-    fn next_queue(
-        &self,
-        store: &impl StateStorage,
-        (tool, pool): &LaneId,
-        after: Option<&str>,
-    ) -> io::Result<Option<String>> {
-        let Some(rotations) = &self.rotations else {
-            let next = store.next_queue(tool, pool, after)?;
-            return Ok(next.map(|(principal, _)| principal));
-        };
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let next = rotations.range::<str, _>((from, Bound::Unbounded)).next();
-        Ok(next.map(|(principal, _)| principal.clone()))
-    }
-}
-
-/// A new index for each queue of a lane; `None` if there are too many.
-fn list_queues(
-    store: &impl StateStorage,
-    (tool, pool): &LaneId,
-) -> io::Result<Option<BTreeMap<String, Rotation>>> {
-    let (mut rotations, mut after) = (BTreeMap::new(), None);
-    while let Some((principal, start)) = store.next_queue(tool, pool, after.as_deref())? {
-        if rotations.len() == QUEUES_MAX {
-            return Ok(None);
+    /// Give back the jobs whose time is up, and forget unused views. `on_unclaimed` gets each reservation that has expired.
+    pub(super) fn expire(&mut self, now: Instant, mut on_unclaimed: impl FnMut(Reservation)) {
+        let mut expired = Vec::from_iter(self.declined.extract_if(.., |_, it| it.end <= now));
+        for (job, (reservation, circulation)) in
+            self.reserved.extract_if(.., |_, it| it.0.end <= now)
+        {
+            on_unclaimed(reservation);
+            expired.push((job, circulation));
         }
-        rotations.insert(principal.clone(), Rotation::starting_at(start));
-        after = Some(principal);
+        for (job, circulation) in expired {
+            self.give_back(job, &circulation);
+        }
+        self.cursors
+            .retain(|view, (_, asked_at)| *view == 0 || now < *asked_at + CURSOR_LIFETIME);
     }
-    Ok(Some(rotations))
+
+    /// When [`Self::expire`] next gives back a job.
+    pub(super) fn next_expiry(&self) -> Option<Instant> {
+        let reserved = self.reserved.values().map(|it| it.0.end);
+        reserved
+            .chain(self.declined.values().map(|it| it.end))
+            .min()
+    }
+
+    /// The principal of each reserved job, and the pool that has it.
+    pub(super) fn reserved(&self) -> impl ExactSizeIterator<Item = (&str, &PoolId)> {
+        self.reserved
+            .iter()
+            .map(|(job, it)| (job.0.as_str(), &it.0.pool))
+    }
 }

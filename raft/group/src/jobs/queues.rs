@@ -1,7 +1,6 @@
 //! Chooses ready jobs for a request, round-robin by tool, for as long as they are admitted.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::time::Duration;
 
@@ -11,8 +10,10 @@ use snakepit_proto::peer::{FindJobsRequest, OfferedTool, Suggestion};
 use snakepit_storage::StateStorage;
 
 use super::admission::{PoolState, ToolState, admit};
-use super::lane::{Lane, LaneId};
-use super::tuning::{RESERVATION, RESERVATION_JITTER_MS};
+use super::cursor::LaneId;
+use super::lane::{Lane, Reservation};
+use super::old_nodes::OldNodes;
+use super::tuning::RESERVATION;
 use crate::runtime::Instant;
 use crate::store::job_index::JobIndex;
 use crate::store::job_usage::{Held, PoolId, Usage};
@@ -30,8 +31,7 @@ pub(super) struct Queues {
     /// Number of jobs that were suggested.
     turns: u64,
     pool_turns: BTreeMap<PoolId, PoolTurn>,
-    /// A pool whose reservation expired in the last update, perhaps because it cannot run that job.
-    unclaimed_by: Option<PoolId>,
+    old_nodes: OldNodes,
     /// When a rate limit or a window that has held back jobs since the last update allows the next one.
     opening: Option<Instant>,
 }
@@ -47,6 +47,7 @@ struct PoolTurn {
 /// A tool while it gives jobs to one request.
 struct Source<'a> {
     name: &'a str,
+    view: u64,
     /// Those that may have jobs, starting with the one whose turn is next.
     lanes: VecDeque<LaneId>,
     state: ToolState,
@@ -57,7 +58,7 @@ struct Source<'a> {
 impl Queues {
     /// Follow the changes of the rows. Without them, begin again.
     pub(super) fn update(&mut self, changes: Option<Vec<(RowKey, bool)>>, now: Instant) {
-        (self.opening, self.unclaimed_by) = (None, None);
+        (self.opening, self.old_nodes) = (None, OldNodes::default());
         if changes.is_none() || self.lanes.len().max(self.pool_turns.len()) > LANES_MAX {
             self.lanes.clear();
             self.pool_turns.clear();
@@ -71,34 +72,41 @@ impl Queues {
                 continue;
             };
             let job = (queue.principal, (position, key.session_id, key.name));
-            if !exists {
-                lane.remove(&job);
-            } else if !lane.reserved.contains_key(&job) {
-                lane.add(job);
+            match exists {
+                true => lane.add(job),
+                false => lane.remove(&job),
             }
         }
         for lane in self.lanes.values_mut() {
-            let expired: Vec<_> = lane.reserved.extract_if(.., |_, it| it.0 <= now).collect();
-            for (job, (_, pool)) in expired {
-                lane.add(job);
-                self.unclaimed_by = Some(pool);
-            }
+            lane.expire(now, |it| self.old_nodes.record_unclaimed(it));
+        }
+    }
+
+    /// Take back the job that a request declines, if any.
+    pub(super) fn decline(&mut self, request: &mut FindJobsRequest) {
+        if let Some(job) = request.declined.take()
+            && let Some(lane) = self.lanes.get_mut(&(job.tool, job.pool))
+        {
+            let queued = (job.principal, (job.order, job.session_id, job.name));
+            let pool = (request.node_id, request.pool.clone());
+            lane.decline(queued, &pool, job.unsuited_view);
         }
     }
 
     /// When the first reservation ends, or a limit allows another job.
     pub(super) fn next_release(&self) -> Option<Instant> {
-        let ends = self.lanes.values().flat_map(|lane| lane.reserved.values());
-        ends.map(|(end, _)| *end).chain(self.opening).min()
+        let ends = self.lanes.values().filter_map(Lane::next_expiry);
+        ends.chain(self.opening).min()
     }
 
-    /// The order in which requests get jobs: the pool that has waited longest comes first. But an unclaimed job moves on to
-    /// the pool with the next id, so that it visits all of them, whatever turns other jobs take meanwhile.
-    pub(super) fn order_of(&self, request: &FindJobsRequest) -> (Option<(bool, PoolId)>, u64) {
+    /// The order in which requests get jobs: the pool that has waited longest comes first, unless it is a last resort.
+    pub(super) fn order_of(&self, request: &FindJobsRequest, index: &JobIndex) -> impl Ord + use<> {
         let pool = (request.node_id, request.pool.clone());
         let last_turn = self.pool_turns.get(&pool).map_or(0, |turn| turn.last);
-        let previous = self.unclaimed_by.as_ref();
-        (previous.map(|it| (pool <= *it, pool)), last_turn)
+        let defers =
+            |tool: &OfferedTool| tool.is_last_resort && index.has_ready_jobs_of(&tool.name);
+        let is_last_resort = request.tools.iter().any(defers);
+        (self.old_nodes.order_of(pool), is_last_resort, last_turn)
     }
 
     /// Choose jobs for a request, and reserve them. `now_ms` is the cluster's time.
@@ -133,8 +141,15 @@ impl Queues {
             && jobs.len() < SUGGESTIONS_MAX
             && let Some(mut source) = sources.pop_front()
         {
-            let reservation = (self.reservation_end(now), id.clone());
-            let Some(job) = self.take(store, &mut source, &pool, &mut usage, reservation)? else {
+            let mut reservation = Reservation {
+                pool: id.clone(),
+                version: request.version,
+                view: source.view,
+                end: now + RESERVATION,
+                reports_declines: request.reports_declines,
+            };
+            OldNodes::add_jitter(&mut reservation, self.turns);
+            let Some(job) = self.take(store, &mut source, &pool, &mut usage, &reservation)? else {
                 continue;
             };
             jobs.push(job);
@@ -157,12 +172,6 @@ impl Queues {
         Ok(jobs)
     }
 
-    /// When the next job's reservation ends. Its jitter depends only on the turn, so tests are repeatable.
-    fn reservation_end(&self, now: Instant) -> Instant {
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(self.turns);
-        now + RESERVATION + Duration::from_millis(hash % RESERVATION_JITTER_MS)
-    }
-
     /// Reserve the next job of a tool that the pool admits.
     fn take(
         &mut self,
@@ -170,7 +179,7 @@ impl Queues {
         source: &mut Source<'_>,
         pool: &PoolState,
         usage: &mut Usage,
-        reservation: (Instant, PoolId),
+        reservation: &Reservation,
     ) -> io::Result<Option<Suggestion>> {
         let tool = &mut source.state;
         let newcomer = Held {
@@ -185,7 +194,8 @@ impl Queues {
             && let Some(lane) = self.lanes.get_mut(&id)
         {
             let admits = |held| admit(tool, pool, held).is_ok();
-            let Some((principal, place)) = lane.next_job(store, &id, usage, admits)? else {
+            let Some((principal, place)) = lane.reserve(store, &id, usage, admits, reservation)?
+            else {
                 continue;
             };
             usage.count(source.name, &principal, 1);
@@ -195,8 +205,6 @@ impl Queues {
             source.lanes.push_back(id);
             self.turns += 1;
             lane.last_turn = self.turns;
-            lane.reserved
-                .insert((principal, place.clone()), reservation);
             return Ok(Some(Suggestion {
                 tool: source.name.to_owned(),
                 session_id: place.1,
@@ -214,7 +222,7 @@ impl Queues {
     fn usage(&self, index: &JobIndex, pool: &PoolId) -> Usage {
         let mut usage = index.usage(pool);
         for ((tool, _), lane) in &self.lanes {
-            for ((principal, _), _) in lane.reserved.iter().filter(|(_, it)| it.1 == *pool) {
+            for (principal, _) in lane.reserved().filter(|it| it.1 == pool) {
                 usage.count(tool, principal, 1);
             }
         }
@@ -235,15 +243,17 @@ impl Queues {
             let mut lanes = Vec::new();
             for pool in pools.into_iter().flatten() {
                 let id = (tool.name.clone(), pool.to_owned());
-                if !self.lanes.contains_key(&id) {
-                    self.lanes.insert(id.clone(), Lane::read(store, &id)?);
-                }
-                lanes.extend(self.lanes[&id].may_have_jobs().then_some(id));
+                let lane = match self.lanes.get_mut(&id) {
+                    Some(lane) => lane,
+                    None => self.lanes.entry(id.clone()).or_default(),
+                };
+                lanes.extend(lane.open(store, &id, tool.view, now)?.then_some(id));
             }
             lanes.sort_by_key(|id| self.lanes[id].last_turn);
             if !lanes.is_empty() {
                 sources.push(Source {
                     name: &tool.name,
+                    view: tool.view,
                     lanes: lanes.into(),
                     state: self.tool_state(store, tool, now, now_ms)?,
                     given: 0,
@@ -264,7 +274,7 @@ impl Queues {
     ) -> io::Result<ToolState> {
         let lanes = self.lanes.range((tool.name.clone(), String::new())..);
         let lanes = lanes.take_while(|((name, _), _)| *name == tool.name);
-        let reserved: u64 = lanes.map(|(_, lane)| lane.reserved.len() as u64).sum();
+        let reserved: u64 = lanes.map(|(_, lane)| lane.reserved().len() as u64).sum();
         let jobs = match store.row(&RowKey::ToolJobs(tool.name.clone()))? {
             Some(Row::ToolJobs(jobs)) => jobs,
             _ => ToolJobsRow::default(),

@@ -109,7 +109,7 @@ impl Group {
     }
 }
 
-/// Looks for jobs, with one task for each pool.
+/// Looks for jobs, with one task for each version of each pool.
 struct Search<W> {
     attempts: Attempts<W>,
     /// By the name of the pool.
@@ -119,8 +119,10 @@ struct Search<W> {
     halt: CancellationToken,
 }
 
-/// The offer of each pool, and the guard that ends its task.
-type Pools = BTreeMap<String, (watch::Sender<PoolOffer>, DropGuard)>;
+/// An offer, and the [`Workers::view`] of each of its tools.
+type Offer = (PoolOffer, Vec<u64>);
+/// The offer of each version of each pool, and the guard that ends its task.
+type Pools = BTreeMap<(String, u64), (watch::Sender<Offer>, DropGuard)>;
 
 impl<W: Workers> Search<W> {
     async fn follow_pools(self: Arc<Self>) {
@@ -153,10 +155,20 @@ impl<W: Workers> Search<W> {
         };
         offers.retain(|offer| !offer.tools.is_empty());
         let is_offered = |name: &String| offers.iter().any(|offer| offer.name == *name);
-        pools.retain(|name, _| is_offered(name));
+        pools.retain(|(name, version), _| {
+            offers
+                .iter()
+                .any(|it| it.name == *name && it.version == *version)
+        });
         lock(&self.windows).retain(|name, it| is_offered(name) || Arc::strong_count(it) > 1);
         for offer in offers {
-            let (current, _) = pools.entry(offer.name.clone()).or_insert_with(|| {
+            let view = |tool: &ToolOffer| self.attempts.workers.view(offer.version, &tool.name);
+            let (key, views) = (
+                (offer.name.clone(), offer.version),
+                offer.tools.iter().map(view).collect(),
+            );
+            let offer = (offer, views);
+            let (current, _) = pools.entry(key).or_insert_with(|| {
                 let (current, changes) = watch::channel(offer.clone());
                 let gone = self.attempts.closing.child_token();
                 runtime::spawn(
@@ -178,12 +190,13 @@ impl<W: Workers> Search<W> {
             .clone()
     }
 
-    /// Keep a pool busy.
-    async fn fill(self: Arc<Self>, mut offer: watch::Receiver<PoolOffer>) {
-        let (pool, mut is_awake) = (offer.borrow().name.clone(), self.is_awake.subscribe());
+    /// Keep a version of a pool busy.
+    async fn fill(self: Arc<Self>, mut offer: watch::Receiver<Offer>) {
+        let PoolOffer { name, version, .. } = offer.borrow().0.clone();
+        let mut is_awake = self.is_awake.subscribe();
         loop {
             drop(is_awake.wait_for(|is_awake| *is_awake).await);
-            let capacity = self.attempts.workers.capacity(&pool);
+            let capacity = self.attempts.workers.capacity(&name, version);
             if let Ok(capacity) = runtime::timeout(OFFERS_INTERVAL, capacity).await {
                 // The request has all changes so far. If it were dropped for such a change, its jobs would stay reserved.
                 let request = self.request(&offer.borrow_and_update(), &capacity);
@@ -192,8 +205,8 @@ impl<W: Workers> Search<W> {
         }
     }
 
-    fn request(&self, offer: &PoolOffer, capacity: &JobCapacity) -> FindJobsRequest {
-        let offered = |tool: &ToolOffer| OfferedTool {
+    fn request(&self, (offer, views): &Offer, capacity: &JobCapacity) -> FindJobsRequest {
+        let offered = |(tool, view): (&ToolOffer, &u64)| OfferedTool {
             name: tool.name.clone(),
             is_default: tool.is_default,
             running_max: tool.running_max,
@@ -201,13 +214,17 @@ impl<W: Workers> Search<W> {
             rate_window_ms: tool.rate.map_or(0, |rate| rate.window_ms),
             shares: *capacity.quick_tools.get(&tool.name).unwrap_or(&SLOT_SHARES),
             streams: tool.streams,
+            view: *view,
+            is_last_resort: tool.is_last_resort,
         };
         let mut request = FindJobsRequest {
             node_id: self.attempts.group.node,
             pool: offer.name.clone(),
-            tools: offer.tools.iter().map(offered).collect(),
+            tools: offer.tools.iter().zip(views).map(offered).collect(),
             room: capacity.shares,
-            limits: None,
+            version: offer.version,
+            reports_declines: true,
+            ..FindJobsRequest::default()
         };
         let Some(pool) = capacity.large else {
             return request;
@@ -226,11 +243,7 @@ impl<W: Workers> Search<W> {
     }
 
     /// Send one request and start its jobs, unless the offer changes first.
-    async fn ask(
-        self: &Arc<Self>,
-        request: FindJobsRequest,
-        offer: &mut watch::Receiver<PoolOffer>,
-    ) {
+    async fn ask(self: &Arc<Self>, request: FindJobsRequest, offer: &mut watch::Receiver<Offer>) {
         let leader = &self.attempts.group.leader;
         let found = tokio::select! {
             biased;
@@ -310,16 +323,18 @@ impl<W: Workers> Search<W> {
             session_id: row.session_id.clone(),
             name: row.name.clone(),
             pool: asked.pool.clone(),
+            version: asked.version,
             row,
             rate: Rate::new(tool.rate_runs, tool.rate_window_ms),
         };
-        let Some(reservation) = self.attempts.workers.reserve(&job) else {
-            return;
-        };
+        let reservation = self.attempts.workers.reserve(&job);
         let load = JobLoad::new(self.window_of(&job.pool), tool.name.clone(), tool.shares);
         let search = self.clone();
         runtime::spawn(self.halt.clone().run_until_cancelled_owned(async move {
-            search.attempts.take(job, reservation, load).await;
+            match reservation {
+                Some(reservation) => search.attempts.take(job, reservation, load).await,
+                None => _ = search.attempts.decline(&job, None).await,
+            }
             drop(permit);
         }));
     }

@@ -30,9 +30,8 @@ pub(super) const TARGET_LIFETIME: Duration = Duration::from_secs(30);
 
 /// How long no other node gets a suggested job. Otherwise, nodes would race for the same jobs, and waste claims.
 pub(super) const RESERVATION: Duration = Duration::from_secs(1);
-/// Each reservation lasts up to this much longer. Unclaimed jobs that expired together would be dealt to the same wrong
-/// pools in every round.
-pub(super) const RESERVATION_JITTER_MS: u64 = 250;
+/// How long the leader remembers which jobs a version has declined, after its last request. It then offers them again.
+pub(super) const CURSOR_LIFETIME: Duration = Duration::from_secs(60);
 /// How long a slot stays idle for a claim. Without a leader, a claim takes much longer, and some calls need none.
 pub(super) const CLAIM_PATIENCE: Duration = Duration::from_millis(500);
 /// Time between two looks at the pools, while there are jobs. A job that cannot start keeps its capacity for as long, or

@@ -16,16 +16,22 @@ pub trait Workers: Send + Sync + 'static {
     /// What an attempt has produced, until it is in the log.
     type End: Send + 'static;
 
-    /// The pools that take jobs now. While there are jobs, the runner asks several times a second.
+    /// Each version of each pool that takes jobs now. While there are jobs, the runner asks several times a second.
     fn offers(&self) -> Vec<PoolOffer>;
 
-    /// Wait until a pool can take more jobs. The runner also asks again several times a second.
-    fn capacity(&self, pool: &str) -> impl Future<Output = JobCapacity> + Send;
+    /// Identifies everything that [`Start::Unsuited`] depends on, apart from the job: this version, and the others that have the
+    /// tool. It is 0 if there are no others.
+    fn view(&self, _version: u64, _tool: &str) -> u64 {
+        0
+    }
+
+    /// Wait until a version of a pool can take more jobs. The runner also asks again several times a second.
+    fn capacity(&self, pool: &str, version: u64) -> impl Future<Output = JobCapacity> + Send;
 
     /// Whether a pool could start a job right now. Only then can a job start eagerly, in the log entry that submits it.
     fn has_free_slot(&self, pool: &str) -> bool;
 
-    /// Take capacity for a job at once. `None` if its pool has gone.
+    /// Take capacity for a job at once. `None` if its pool or its version has gone.
     fn reserve(&self, job: &ReadyJob) -> Option<Self::Reservation>;
 
     /// Decide whether and how a ready job starts. This node has applied the job's row, unless the job
@@ -53,11 +59,13 @@ pub trait Reservation: Send + 'static {
     fn free_slot(&mut self);
 }
 
-/// A pool of this node that takes jobs.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The workers of a pool of this node that have the same code, and take jobs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PoolOffer {
     /// Name of the pool.
     pub name: String,
+    /// Identifies the code.
+    pub version: u64,
     /// How many jobs it may run at once. When this changes, the runner asks for its capacity again.
     pub slots: u32,
     /// The tools whose jobs it could start soon.
@@ -65,7 +73,7 @@ pub struct PoolOffer {
 }
 
 /// A tool of a pool.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ToolOffer {
     /// Name of the tool.
     pub name: String,
@@ -77,6 +85,8 @@ pub struct ToolOffer {
     pub rate: Option<Rate>,
     /// Whether it returns a stream.
     pub streams: bool,
+    /// Whether it should only get the jobs for which no other pool has a free slot.
+    pub is_last_resort: bool,
 }
 
 /// A job that a pool of this node may claim.
@@ -88,6 +98,8 @@ pub struct ReadyJob {
     pub name: String,
     /// The pool that would run it.
     pub pool: String,
+    /// The [`PoolOffer::version`] that would run it, and whose rules apply.
+    pub version: u64,
     /// Its row.
     pub row: Arc<JobRow>,
     /// The rate limit of its tool. Claims count towards it, so the tool must run at most once in each attempt.
@@ -116,8 +128,10 @@ pub enum Start {
         /// The next time of a cron job, milliseconds since 1970; otherwise 0.
         next_ms: u64,
     },
-    /// Not here, or not now. The job stays ready, and is suggested again after a second.
+    /// Not here, or not now. Other pools get the job at once, and this one again after a second.
     Skip,
+    /// Another version should run it. This one doesn't get it again while its [`Workers::view`] is this number.
+    Unsuited(u64),
     /// Cancel the job, for this reason.
     Cancel(String),
     /// Fail the job, for this reason.

@@ -114,17 +114,17 @@ impl Workers for Node {
             name: name.into(),
             is_default: true,
             running_max: running_max(name),
-            rate: None,
-            streams: false,
+            ..ToolOffer::default()
         };
         vec![PoolOffer {
             name: "default".into(),
+            version: 0,
             slots: self.slots,
             tools: ["tool", "other", "limited"].map(tool).into(),
         }]
     }
 
-    async fn capacity(&self, _: &str) -> JobCapacity {
+    async fn capacity(&self, _: &str, _: u64) -> JobCapacity {
         drop(self.free.acquire().await);
         JobCapacity {
             shares: 32 * self.free.available_permits() as u32,

@@ -81,17 +81,17 @@ impl Workers for NodeWorkers {
             name: tool.name().into(),
             is_default: true,
             running_max: tool.rules().running_max as u32,
-            rate: None,
-            streams: false,
+            ..ToolOffer::default()
         };
         vec![PoolOffer {
             name: "default".into(),
+            version: 0,
             slots: SLOTS,
             tools: Tool::ALL.map(offer).into(),
         }]
     }
 
-    async fn capacity(&self, _: &str) -> JobCapacity {
+    async fn capacity(&self, _: &str, _: u64) -> JobCapacity {
         drop(self.shares.acquire_many(SHARES).await);
         JobCapacity {
             shares: self.shares.available_permits() as u32 / SHARES * SHARES,

@@ -72,7 +72,11 @@ const COLUMNS: &[Column<Worker>] = &[
     ("pool", "pool", |w| Cell::text(&w.pool)),
     ("code", "code", |w| Cell::text(&w.code)),
     ("state", "state", |w| {
-        Cell::state(&w.state, &["ready", "busy"], &["backing_off", "tainted"])
+        Cell::state(
+            &w.state,
+            &["ready", "busy"],
+            &["backing_off", "silent", "tainted"],
+        )
     }),
     ("running", "running", |w| Cell::number(w.running)),
     ("calls", "calls", |w| Cell::number(w.calls)),

@@ -36,30 +36,43 @@ impl WorkerDirectory for Catalog {
     }
 
     fn loads(&self, tool: &str) -> Vec<Load> {
-        let mut loads = self.pools.loads(tool);
-        loads.extend(self.peers.loads(tool));
-        loads
+        self.collect_from("", |pool| pool.load(tool))
+    }
+
+    fn has_version(&self, load: &Load, tool: &str, version: u64) -> bool {
+        let versions = self.versions(tool, &load.pool, |_| ());
+        versions
+            .iter()
+            .any(|it| it.is_eligible && it.node == load.node && it.id == version)
     }
 
     fn affinity(&self, pool: &str) -> Affinity {
+        let reported = || {
+            self.collect_from(pool, |pool| pool.affinity())
+                .first()
+                .copied()
+        };
         self.pools
             .affinity(pool)
-            .or_else(|| self.peers.affinity(pool))
+            .or_else(reported)
             .unwrap_or_default()
     }
 
     fn workers(&self, pool: &str) -> Vec<(u64, String, Busy)> {
-        let busy = |is_free| if is_free { Busy::No } else { Busy::Yes };
-        let own = self.pools.serving_workers(pool).into_iter();
-        let own = own.map(|(worker, is_free)| (self.replica.id(), worker, busy(is_free)));
-        own.chain(self.peers.workers(pool)).collect()
+        self.collect_from(pool, |pool| {
+            let node = pool.node();
+            pool.workers()
+                .into_iter()
+                .map(move |(worker, busy)| (node, worker, busy))
+        })
     }
 
     fn other_node_with(&self, pool: &str) -> Option<u64> {
-        match self.pools.affinity(pool) {
-            Some(_) => None,
-            None => self.peers.node_with_pool(pool),
-        }
+        let first = self
+            .collect_from(pool, |pool| Some(pool.node()))
+            .first()
+            .copied();
+        first.filter(|node| *node != self.replica.id())
     }
 
     fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration> {
@@ -69,7 +82,7 @@ impl WorkerDirectory for Catalog {
 
 #[cfg(test)]
 mod tests {
-    use snakepit_pool::{PoolKind, ToolCall};
+    use snakepit_pool::{Obstacle, PoolKind, ToolCall};
     use snakepit_proto::bridge::ExecuteToolRequest;
 
     use super::rules::*;
@@ -96,6 +109,9 @@ mod tests {
         fn loads(&self, _: &str) -> Vec<Load> {
             self.loads.clone()
         }
+        fn has_version(&self, load: &Load, _: &str, version: u64) -> bool {
+            load.node == version
+        }
         fn affinity(&self, _: &str) -> Affinity {
             self.affinity
         }
@@ -120,7 +136,7 @@ mod tests {
             slots: 2,
             free,
             waiting,
-            circuit_open: false,
+            obstacle: None,
         }
     }
 
@@ -154,7 +170,7 @@ mod tests {
         assert_eq!(node(vec![load(1, 0, 3), load(2, 1, 0)]), Some(2));
         assert_eq!(node(vec![load(1, 0, 1), load(2, 0, 5)]), None);
         let broken = Load {
-            circuit_open: true,
+            obstacle: Some(Obstacle::CircuitOpen),
             ..load(1, 2, 0)
         };
         assert_eq!(node(vec![broken, load(2, 0, 5)]), Some(2));
@@ -234,6 +250,22 @@ mod tests {
             let target = target(&known, &call("", ""), &History::default());
             assert_eq!(target.node, Some(2));
         }
+    }
+
+    #[test]
+    fn a_call_for_a_version_waits_for_it_unless_it_has_gone() {
+        let known = KnownWorkers {
+            loads: vec![load(1, 2, 0), load(2, 0, 5)],
+            ..KnownWorkers::default()
+        };
+        let node = |version| {
+            let call = ToolCall {
+                version,
+                ..call("", "")
+            };
+            target(&known, &call, &History::default()).node
+        };
+        assert_eq!((node(2), node(3)), (Some(2), None));
     }
 
     #[test]

@@ -70,6 +70,8 @@ pub(crate) trait WorkerDirectory {
     fn is_ready(&self, node: u64) -> bool;
     /// The load of all pools that offer a tool.
     fn loads(&self, tool: &str) -> Vec<Load>;
+    /// Whether the pool with this load has a version of the tool.
+    fn has_version(&self, load: &Load, tool: &str, version: u64) -> bool;
     /// How a pool assigns sessions to workers.
     fn affinity(&self, pool: &str) -> Affinity;
     /// The workers of a pool on all nodes.
@@ -91,6 +93,10 @@ pub(crate) fn place(
     history: &History,
 ) -> Placement {
     let mut loads = candidates(directory, call.tool(), &call.pool);
+    let has_version = |load: &Load| directory.has_version(load, call.tool(), call.version);
+    if call.version != 0 && loads.iter().any(has_version) {
+        loads.retain(has_version);
+    }
     if !call.session_id().is_empty() {
         remove_unready(directory, &mut loads);
     }
@@ -137,9 +143,7 @@ fn remove_unready(directory: &impl WorkerDirectory, loads: &mut Vec<Load>) {
     if loads.iter().all(is_ready) {
         return;
     }
-    let usable = loads
-        .iter()
-        .filter(|load| is_ready(load) && load.slots > 0 && !load.circuit_open);
+    let usable = loads.iter().filter(|load| is_ready(load) && load.can_run());
     let served_pools: Vec<_> = usable.map(|load| load.pool.clone()).collect();
     loads.retain(|load| is_ready(load) || !served_pools.contains(&load.pool));
 }
@@ -155,7 +159,7 @@ fn prefer_local_if_quick(
         return target;
     }
     let runs_locally = |load: &Load| {
-        load.pool == target.pool && load.node == directory.node_id() && !load.circuit_open
+        load.pool == target.pool && load.node == directory.node_id() && load.can_run()
     };
     let wait = || directory.quick_wait(&target.pool, call.tool());
     if !loads.iter().any(runs_locally) || wait().is_none_or(|wait| wait > ROUND_TRIP) {
@@ -171,7 +175,7 @@ fn prefer_local_if_quick(
 /// `pool` means any pool.
 pub(crate) fn candidates(directory: &impl WorkerDirectory, tool: &str, pool: &str) -> Vec<Load> {
     let mut loads = directory.loads(tool);
-    let lacks_workers = |load: &Load| load.slots == 0 && load.circuit_open;
+    let lacks_workers = |load: &Load| load.slots == 0 && !load.can_run();
     loads.sort_by(|one, other| {
         (lacks_workers(one), &one.pool).cmp(&(lacks_workers(other), &other.pool))
     });
@@ -203,7 +207,7 @@ fn use_preferred(
     loads: &[Load],
     failed_nodes: &[u64],
 ) -> Option<Target> {
-    let is_usable = |load: &&Load| load.node == node && load.pool == pool && !load.circuit_open;
+    let is_usable = |load: &&Load| load.node == node && load.pool == pool && load.can_run();
     let load = loads.iter().find(is_usable)?;
     if failed_nodes.contains(&node) {
         return None;
@@ -234,7 +238,7 @@ fn least_loaded(
     loads: &[Load],
     failed_nodes: &[u64],
 ) -> Option<Target> {
-    let is_usable = |load: &&Load| !load.circuit_open && !failed_nodes.contains(&load.node);
+    let is_usable = |load: &&Load| load.can_run() && !failed_nodes.contains(&load.node);
     let (local, others): (Vec<&Load>, Vec<&Load>) = loads
         .iter()
         .filter(is_usable)
@@ -292,10 +296,7 @@ pub(super) fn allow_bounce(mut target: Target, loads: &[Load], history: &History
 /// Whether a different node seems to have a free slot.
 fn has_free_slot_elsewhere(loads: &[Load], node: u64, failed_nodes: &[u64]) -> bool {
     loads.iter().any(|load| {
-        load.node != node
-            && load.free > 0
-            && !load.circuit_open
-            && !failed_nodes.contains(&load.node)
+        load.node != node && load.free > 0 && load.can_run() && !failed_nodes.contains(&load.node)
     })
 }
 

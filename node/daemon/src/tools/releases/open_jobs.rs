@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use snakepit_machine::{EntryPhase, JobRow, JobRows as _, Payload, ToolJobsRow};
-use snakepit_pool::{Pools, Provider};
+use snakepit_pool::{PoolView, Pools};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_storage::StateStore;
 
@@ -28,8 +28,8 @@ pub(super) async fn warnings(
         let counts = replica.state.rows().tool_jobs(&spec.name).ok()?;
         let new_parameters =
             Parameters::from_spec(spec).filter(|_| counts != ToolJobsRow::default())?;
-        let read = |provider: Provider<'_>| Parameters::from_spec(provider.spec?);
-        let old_parameters = pools.providers(&spec.name, pool, read).pop().flatten();
+        let read = |pool: &dyn PoolView| Parameters::from_spec(pool.provider(&spec.name)?.spec?);
+        let old_parameters = pools.read_pool(pool, read).flatten();
         (!old_parameters
             .is_some_and(|old_parameters| new_parameters.is_compatible_with(&old_parameters)))
         .then_some((spec.name.as_str(), new_parameters))

@@ -1,0 +1,44 @@
+//! The tools of a worker. Workers of a pool with equal tools share them.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use snakepit_proto::bridge::ToolSpec;
+
+#[derive(Debug)]
+pub(crate) struct ToolSet {
+    pub(crate) specs: Vec<ToolSpec>,
+    /// The index of each spec, by name.
+    pub(super) indexes: BTreeMap<String, usize>,
+    /// The size of `specs` in a message.
+    pub(crate) bytes: usize,
+}
+
+impl ToolSet {
+    pub(super) fn new(specs: Vec<ToolSpec>) -> Self {
+        let names = specs.iter().map(|spec| spec.name.clone());
+        Self {
+            indexes: names.zip(0..).collect(),
+            bytes: specs.iter().map(ToolSpec::encoded_len).sum(),
+            specs,
+        }
+    }
+
+    pub(crate) fn spec(&self, tool: &str) -> Option<&ToolSpec> {
+        self.indexes.get(tool).map(|index| &self.specs[*index])
+    }
+
+    /// The id of the version that has these tools and this code identity. It is never 0.
+    pub(super) fn version(&self, code: &str) -> u64 {
+        let mut hasher = blake3::Hasher::new();
+        for index in self.indexes.values() {
+            hasher.update(&self.specs[*index].encode_length_delimited_to_vec());
+        }
+        let mut bytes = [0; 8];
+        hasher
+            .update(code.as_bytes())
+            .finalize_xof()
+            .fill(&mut bytes);
+        u64::from_le_bytes(bytes).max(1)
+    }
+}

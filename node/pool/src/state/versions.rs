@@ -1,0 +1,138 @@
+//! Workers whose code differs. Each version asks for its own jobs, and their attempts follow its rules.
+
+use std::sync::Arc;
+
+use prost::Message as _;
+use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::peer::{CodeVersion, PoolCapacity};
+use snakepit_proto::worker as worker_proto;
+
+use crate::call::CallResult;
+use crate::state::{State, Worker};
+
+/// Maximum size of the specs in a pool's report that only older versions have. Other nodes take the newest spec for the rest.
+const VARIANTS_BYTES_MAX: usize = 4 << 20;
+
+impl Worker {
+    /// The code identity that tells its version from others with the same specs. A node's own workers have none, because their
+    /// versions overlap only briefly, and no job is handed over between them.
+    pub(crate) fn external_code(&self) -> &str {
+        if self.kind.is_external() {
+            &self.hello.code
+        } else {
+            ""
+        }
+    }
+
+    /// Whether its version has a tool, and isn't being replaced by one with other parameters.
+    pub(crate) fn runs(&self, tool: &str) -> bool {
+        self.offers(tool) && !self.outdated_tools.contains(tool)
+    }
+}
+
+impl State {
+    /// One ready worker of each version.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &Worker> {
+        let is_first = |worker: &&Worker| {
+            let first = self.ready().find(|it| it.version == worker.version);
+            first.is_some_and(|first| first.key() == worker.key())
+        };
+        let count = if self.versions_differ { usize::MAX } else { 1 };
+        self.ready().filter(is_first).take(count)
+    }
+
+    /// Whether a version never gets jobs from this node.
+    pub(crate) fn is_only_for_calls(&self, version: u64) -> bool {
+        let mut workers = self.ready().filter(|it| it.version == version);
+        self.settings.affinity.is_strict() || workers.all(Worker::is_secondary)
+    }
+
+    /// Call this after a worker has joined or left.
+    pub(super) fn compare_workers(&mut self) {
+        let size = |worker: &Worker| worker.connection.settings.message_bytes_max;
+        let pairs = || self.workers.windows(2).map(|pair| (&pair[0], &pair[1]));
+        self.workers_differ = pairs().any(|(one, other)| {
+            one.tools.indexes.keys().ne(other.tools.indexes.keys()) || size(one) != size(other)
+        });
+        self.versions_differ = pairs().any(|(one, other)| one.version != other.version);
+        self.rejections
+            .retain(|(version, _)| self.workers.iter().any(|it| it.version == *version));
+        // External processes are not replaced, so their versions may differ forever.
+        let own = self.regular().filter(|worker| !worker.kind.is_external());
+        let Some(newest) = own.max_by_key(|it| it.key()).map(|it| it.tools.clone()) else {
+            return;
+        };
+        let is_outdated = |old: &&ToolSpec| {
+            let new = newest.spec(&old.name);
+            new.is_some_and(|new| new.input_schema_json != old.input_schema_json)
+        };
+        for worker in &mut self.workers {
+            worker.outdated_tools.clear();
+            if !Arc::ptr_eq(&worker.tools, &newest) {
+                let outdated = worker.tools.specs.iter().filter(is_outdated);
+                worker
+                    .outdated_tools
+                    .extend(outdated.map(|spec| spec.name.clone()));
+            }
+        }
+    }
+
+    /// Note whether a version could run a job. Each claim counts towards a rate limit, so after a rejection, other versions
+    /// should get that tool's jobs first.
+    pub(super) fn record_acceptance(
+        &mut self,
+        version: u64,
+        tool: &str,
+        result: &worker_proto::Result,
+    ) {
+        let is_rejected = result.error.as_ref().is_some_and(|error| {
+            let is_blocked =
+                error.suspension.is_some() && CallResult::of_answer(result) == CallResult::Raised;
+            is_blocked || error.rejects_arguments()
+        });
+        if !is_rejected {
+            self.rejections.retain(|it| it.0 != version || it.1 != tool);
+        } else if self
+            .spec(tool)
+            .and_then(|it| it.durable)
+            .is_some_and(|it| it.rate_runs > 0)
+        {
+            self.rejections.insert((version, tool.to_owned()));
+        }
+    }
+
+    /// Add the versions to a report that has the pool's tools.
+    pub(crate) fn report_versions(&self, report: &mut PoolCapacity) {
+        let mut bytes = 0;
+        for worker in self.versions() {
+            let mut version = CodeVersion {
+                code: worker.external_code().to_owned(),
+                ..CodeVersion::default()
+            };
+            let mut variants = Vec::new();
+            for (index, newest) in (0..).zip(&report.tools) {
+                if !worker.runs(&newest.name) {
+                    version.missing_tools.push(index);
+                } else if let Some(spec) =
+                    worker.tools.spec(&newest.name).filter(|it| *it != newest)
+                {
+                    bytes += spec.encoded_len();
+                    if bytes <= VARIANTS_BYTES_MAX {
+                        variants.push(report.tool_variants.len() as u32);
+                        report.tool_variants.push(spec.clone());
+                    }
+                }
+            }
+            let only_calls = self.is_only_for_calls(worker.version);
+            if !only_calls && !version.code.is_empty() {
+                report.versions.push(version.clone());
+            }
+            report.all_versions.push(CodeVersion {
+                id: worker.version,
+                variants,
+                only_calls,
+                ..version
+            });
+        }
+    }
+}

@@ -140,7 +140,7 @@ def _simulations(*, is_gate: bool) -> list[Stage]:
     """These run one at a time, and start early enough to use the cores that packaging leaves idle."""
     runs = {
         "simulation": ["--seeds", _SIMULATION_SEEDS],
-        "scheduling": ["--scheduling", "--seeds", "12"],
+        "scheduling": ["--scheduling", "--seeds", "18"],
         "schedules": ["--cron", "--seeds", "10"],
     }
     if not is_gate:

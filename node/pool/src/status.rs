@@ -449,6 +449,7 @@ fn worker_status(pool: &State, worker: &Worker, now: Instant) -> cluster::Worker
             activity,
             "its event loop is blocked, so other workers get its async work",
         ),
+        _ if worker.is_retiring() => (activity, "it will exit once its earlier work has ended"),
         _ => (activity, ""),
     };
     cluster::Worker {

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.fleet.site import Site, running
+from tests.fleet.site import Site, Start, running
 
 
 @pytest.fixture(scope="module")
@@ -17,3 +17,11 @@ def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 def site(shared_site: Site) -> Iterator[Site]:
     yield shared_site
     shared_site.reset()
+
+
+@pytest.fixture(params=["fleet", "serve"])
+def start(request: pytest.FixtureRequest, site: Site) -> Start:
+    if request.param == "serve":
+        return site.serve
+    site.add_fleet()
+    return site.start

@@ -10,7 +10,7 @@ import re
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -57,6 +57,9 @@ class Worker:
     def stop(self) -> None:
         self.signal(signal.SIGTERM)
         assert self.exit_code() == 0, self.log
+
+
+Start = Callable[[Path, str], Worker]
 
 
 class Site:

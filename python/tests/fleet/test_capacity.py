@@ -4,27 +4,16 @@ from __future__ import annotations
 
 import signal
 import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
 from snakepit import errors
-from tests.fleet.site import NEW_TOOLS, TOOLS, Site, Worker
+from tests.fleet.site import NEW_TOOLS, TOOLS, Site, Start
 from tests.support.real_nodes import needs_nodes
-from tests.support.waiting import FOREVER_S, WAIT_S, Gate, wait_until
+from tests.support.waiting import WAIT_S, Gate, wait_until
 
 pytestmark = needs_nodes
-Start = Callable[[Path, str], Worker]
-
-
-@pytest.fixture(params=["fleet", "serve"])
-def start(request: pytest.FixtureRequest, site: Site) -> Start:
-    if request.param == "serve":
-        return site.serve
-    site.add_fleet()
-    return site.start
 
 
 @pytest.mark.parametrize("other_node", [1, 2])
@@ -52,6 +41,7 @@ def test_a_frozen_worker_gets_nothing_new(site: Site, start: Start, other_node: 
     frozen, healthy = start(project, site.on_node(1)), start(project, site.on_node(other_node))
     frozen.signal(signal.SIGSTOP)
     wait_until(lambda: any("no heartbeats" in (it["problem"] or "") for it in site.ask("worker", "ls")))
+    assert sorted(it["state"] for it in site.ask("worker", "ls")) == ["ready", "silent"]
     client = site.connect("ann", 1)
     jobs = [client.submit("work", name=str(number)) for number in range(8)]
     assert {client.call("pid").value for _ in range(10)} == {healthy.pid}
@@ -66,11 +56,9 @@ def test_serve_takes_jobs_from_one_node_at_a_time(site: Site, gate: Gate) -> Non
     wait_until(lambda: [it["ready"] for it in site.ask("pool", "ls")[0]["nodes"]] == [1, 1, 1])
     assert len(site.ask("worker", "ls")) == 1
     jobs = [site.client.submit("hold", name=str(number), gate=gate.path) for number in range(12)]
-    wait_until(lambda: len(site.effects("begin")) == 3)
-    # The fourth slot is for calls, from any node.
-    assert [site.connect("ann", node).call("pid").value for node in (1, 2, 3)] == [worker.pid] * 3
+    wait_until(lambda: len(site.effects("begin")) == 4)
     [node] = {it.node_id for it in site.client.jobs(state="running")}
-    assert len(list(site.client.jobs(state="running"))) == 3
+    assert len(list(site.client.jobs(state="running"))) == 4
     assert "busy" in jobs[-1].status().reason
     site.command("job", "pause", "--node", str(node))
     try:
@@ -153,25 +141,6 @@ def test_a_workflow_that_no_code_can_replay_stays_blocked(site: Site) -> None:
     # The leader looks for other code every two seconds.
     time.sleep(5)
     assert job.status().attempt == attempt
-
-
-def test_a_hung_function_ends_its_worker_but_no_other_job(site: Site, gate: Gate) -> None:
-    site.add_fleet("cancel_grace_ms=500")
-    project = site.project()
-    stuck = site.start(project, site.on_node(1))
-    site.wait_for_tool("in_turn")
-    bystander = site.client.submit("hold", name="bystander", gate=gate.path)
-    session = site.new_session()
-    first = session.submit("in_turn", name="first", seconds=FOREVER_S, timeout_s=2)
-    second = session.submit("in_turn", name="second")
-    wait_until(lambda: "draining and then exiting" in stuck.log)
-    successor = site.start(project, site.on_node(2))
-    assert site.client.submit("work", name="other").result(WAIT_S) == successor.pid
-    assert (first.status().state, site.effects("begin", "second")) == ("running", [])
-    gate.open()
-    assert (bystander.result(WAIT_S), stuck.exit_code()) == (stuck.pid, 1)
-    assert second.result(WAIT_S) == successor.pid
-    assert "time limit" in first.status().reason
 
 
 def test_a_worker_outlives_its_node(site: Site, gate: Gate) -> None:

@@ -35,7 +35,7 @@ def in_turn(name: str, seconds: float = 0) -> int:
 
 
 @tool
-def hold(name: str, gate: str) -> int:
+def hold(name: str, gate: str) -> int:  # NEW: def hold(name: str, gate: str, label: str = "") -> int:
     record("begin", name)
     while not os.path.exists(gate):
         time.sleep(0.02)
@@ -61,7 +61,10 @@ def write(session: Session, value: int) -> int:
 
 
 @tool
-def count(session: Session, to: int) -> Iterator[int]:
+def count(
+    session: Session,
+    to: int,  # NEW: to: int, label: str = "",
+) -> Iterator[int]:
     for number in range(to):
         session["counted"] = number
         yield number
@@ -107,6 +110,38 @@ def keep_pool() -> int:
 @durable
 def mail(to: str) -> str:  # NEW: def mail(to: str, lang: str = "en") -> str:
     return to
+
+
+@tool
+def only_old() -> None:  # NEW: def only_new() -> None:
+    pass
+
+
+@durable  # NEW: @durable(retries=2, retry_delay_s=0.01)
+def charge(name: str) -> None:
+    record("pay", name)
+    raise ValueError("declined")
+
+
+@durable(rate="5/s")
+def paced(size: int = 0) -> int:  # NEW: def paced(size: str = "", lang: str = "en") -> int:
+    return os.getpid()
+
+
+@tool
+def crash(seconds: float) -> None:
+    time.sleep(seconds)
+    os._exit(3)
+
+
+@tool
+async def block_loop(gate: str) -> int:
+    return hold("blocker", gate)
+
+
+@tool
+async def async_pid() -> int:
+    return os.getpid()
 
 
 @step

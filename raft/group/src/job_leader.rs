@@ -15,7 +15,7 @@ use crate::runtime::{Instant, lock};
 
 /// Time after which a request is answered without jobs. Its sender may be gone, and must not get jobs for long.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of waiting requests. Each pool of each node has one.
+/// Maximum number of waiting requests. Each version of each pool of each node has one.
 pub(crate) const REQUESTS_MAX: usize = 4_096;
 
 /// A request for jobs that has reached the leader.

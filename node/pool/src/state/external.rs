@@ -34,10 +34,15 @@ impl Worker {
         self.pulse.is_some_and(|pulse| pulse.is_full)
     }
 
+    /// Whether it is a fleet's, and must exit so that its platform replaces it.
+    pub(crate) fn is_retiring(&self) -> bool {
+        self.kind == PoolKind::Fleet && self.connection.retire_reason.initialized()
+    }
+
     /// Drain a fleet's retired worker once its earlier work has ended. Its platform replaces it only after it has exited, so
     /// until then, draining would just idle its free slots.
     pub(super) fn drain_if_retired(&mut self) {
-        if self.kind == PoolKind::Fleet && self.connection.retire_reason.initialized() {
+        if self.is_retiring() {
             let last = *self.retired_after.get_or_insert(self.calls_assigned);
             if self
                 .running

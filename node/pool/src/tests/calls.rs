@@ -22,7 +22,8 @@ async fn calls_return_results_and_errors() {
     assert_eq!(error.kind(), CallErrorKind::NotFound);
     assert!(error.to_string().contains("echo"), "{error}");
     let mut tools = Vec::new();
-    node.pools.read_tools(|tool| tools.push(tool.spec.clone()));
+    node.pools
+        .read_pools(|pool| tools.extend(pool.specs().cloned()));
     assert!(tools.iter().any(|tool| tool.name == "add") && tools.len() > 5);
     let worker = &node.pools.workers()[0];
     assert_eq!((worker.state.as_str(), worker.calls), ("ready", 2));

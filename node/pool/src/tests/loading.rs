@@ -52,10 +52,12 @@ async fn calls_get_a_retryable_error_while_a_crashed_worker_reloads() {
     let error = node.call("start_child", &[]).await.unwrap_err();
     assert!(matches!(error, CallError::StillStarting { .. }), "{error}");
     assert_eq!(error.kind(), CallErrorKind::Exhausted);
-    assert!(
-        node.pools.loads("leave")[0].circuit_open,
-        "other nodes come first"
-    );
+    node.pools.read_pools(|pool| {
+        assert!(
+            !pool.load("leave").unwrap().can_run(),
+            "other nodes come first"
+        )
+    });
     node.stop().await;
 }
 

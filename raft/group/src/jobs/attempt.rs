@@ -165,18 +165,31 @@ impl<W: Workers> Attempts<W> {
     /// Tell the leader that this pool won't claim a job. Returns false if the job may stay reserved.
     pub(super) async fn decline(&self, job: &ReadyJob, unsuited_view: Option<u64>) -> bool {
         let key = job.row.ready_key();
+        let declined = DeclinedJob {
+            tool: key.queue.tool,
+            pool: key.queue.pool,
+            principal: key.queue.principal,
+            order: key.order,
+            session_id: key.session_id,
+            name: key.name,
+            unsuited_view,
+        };
+        self.tell_leader(&job.pool, job.version, Some(declined))
+            .await
+    }
+
+    /// Decline a job, or with `None` withdraw the waiting request of this version of a pool. Returns whether the leader knows it.
+    pub(super) async fn tell_leader(
+        &self,
+        pool: &str,
+        version: u64,
+        declined: Option<DeclinedJob>,
+    ) -> bool {
         let request = FindJobsRequest {
             node_id: self.group.node,
-            pool: job.pool.clone(),
-            declined: Some(DeclinedJob {
-                tool: key.queue.tool,
-                pool: key.queue.pool,
-                principal: key.queue.principal,
-                order: key.order,
-                session_id: key.session_id,
-                name: key.name,
-                unsuited_view,
-            }),
+            pool: pool.to_owned(),
+            version,
+            declined,
             ..FindJobsRequest::default()
         };
         let response = runtime::timeout(FIND_TIMEOUT, self.group.leader.find_jobs(request)).await;

@@ -3,7 +3,7 @@
 use std::io;
 
 use snakepit_proto::capacity::SLOT_SHARES;
-use snakepit_proto::peer::{FindJobsResponse, Suggestion};
+use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, Suggestion};
 use snakepit_storage::StateStorage;
 use tokio::sync::mpsc;
 
@@ -27,7 +27,10 @@ pub(super) async fn serve(group: Consensus, mut requests: mpsc::Receiver<Waiting
         tokio::select! {
             biased;
             request = requests.recv(), if waiting.len() < REQUESTS_MAX => match request {
-                Some(request) => waiting.push(request),
+                Some(new) => {
+                    withdraw_earlier(&mut waiting, &new.request);
+                    waiting.push(new);
+                }
                 None => return,
             },
             _ = changes.changed(), if known.is_some() => {}
@@ -69,6 +72,19 @@ pub(super) async fn serve(group: Consensus, mut requests: mpsc::Receiver<Waiting
         match answered.await {
             Ok((queues, left)) => (known, waiting) = (Some(queues), left),
             Err(error) => tracing::error!(%error, "the queues of jobs cannot be read"),
+        }
+    }
+}
+
+/// A request without room or a declined job only serves to end its sender's waiting request.
+fn withdraw_earlier(waiting: &mut [Waiting], new: &FindJobsRequest) {
+    if new.room == 0 && new.declined.is_none() {
+        for Waiting { request, .. } in waiting {
+            if (request.node_id, &request.pool, request.version)
+                == (new.node_id, &new.pool, new.version)
+            {
+                request.room = 0;
+            }
         }
     }
 }

@@ -83,13 +83,12 @@ impl Lane {
 
     /// Note that a job is ready. A cursor may have found it already.
     pub(super) fn add(&mut self, job: QueuedJob) {
-        let reserved = self.reserved.get_mut(&job).map(|it| &mut it.1);
-        match reserved.or_else(|| self.declined.get_mut(&job)) {
-            Some(circulation) => self.cursors.keys().for_each(|it| circulation.add_view(*it)),
-            None => self
-                .cursors
-                .values_mut()
-                .for_each(|it| it.0.add(job.clone())),
+        let reserved = self.reserved.get(&job).map(|it| &it.1);
+        let circulation = reserved.or_else(|| self.declined.get(&job));
+        for (view, (cursor, _)) in &mut self.cursors {
+            if circulation.is_none_or(|it| !it.views.contains(view)) {
+                cursor.add(job.clone());
+            }
         }
     }
 

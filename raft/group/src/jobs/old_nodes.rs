@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::lane::Reservation;
 use crate::store::job_usage::PoolId;
 
-const JITTER_MS: u64 = 250;
+pub(super) const JITTER_MS: u64 = 250;
 
 /// What one update of the queues has learned about such nodes.
 #[derive(Default)]

@@ -10,7 +10,7 @@ use snakepit_proto::capacity::{JobCapacity, SLOT_SHARES};
 use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, OfferedTool, Suggestion};
 use snakepit_storage::StateStorage;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
 use super::attempt::{Attempts, Claim};
 use super::consensus::Consensus;
@@ -121,8 +121,8 @@ struct Search<W> {
 
 /// An offer, and the [`Workers::view`] of each of its tools.
 type Offer = (PoolOffer, Vec<u64>);
-/// The offer of each version of each pool, and the guard that ends its task.
-type Pools = BTreeMap<(String, u64), (watch::Sender<Offer>, DropGuard)>;
+/// The offer of each version of each pool. Dropping it ends that version's task.
+type Pools = BTreeMap<(String, u64), watch::Sender<Offer>>;
 
 impl<W: Workers> Search<W> {
     async fn follow_pools(self: Arc<Self>) {
@@ -168,14 +168,11 @@ impl<W: Workers> Search<W> {
                 offer.tools.iter().map(view).collect(),
             );
             let offer = (offer, views);
-            let (current, _) = pools.entry(key).or_insert_with(|| {
+            let current = pools.entry(key).or_insert_with(|| {
                 let (current, changes) = watch::channel(offer.clone());
-                let gone = self.attempts.closing.child_token();
-                runtime::spawn(
-                    gone.clone()
-                        .run_until_cancelled_owned(self.clone().fill(changes)),
-                );
-                (current, gone.drop_guard())
+                let closing = self.attempts.closing.clone();
+                runtime::spawn(closing.run_until_cancelled_owned(self.clone().fill(changes)));
+                current
             });
             if *current.borrow() != offer {
                 current.send_replace(offer);
@@ -194,11 +191,12 @@ impl<W: Workers> Search<W> {
     async fn fill(self: Arc<Self>, mut offer: watch::Receiver<Offer>) {
         let PoolOffer { name, version, .. } = offer.borrow().0.clone();
         let mut is_awake = self.is_awake.subscribe();
-        loop {
+        while offer.has_changed().is_ok() {
             drop(is_awake.wait_for(|is_awake| *is_awake).await);
             let capacity = self.attempts.workers.capacity(&name, version);
-            if let Ok(capacity) = runtime::timeout(OFFERS_INTERVAL, capacity).await {
-                // The request has all changes so far. If it were dropped for such a change, its jobs would stay reserved.
+            if let Ok(capacity) = runtime::timeout(OFFERS_INTERVAL, capacity).await
+                && offer.has_changed().is_ok()
+            {
                 let request = self.request(&offer.borrow_and_update(), &capacity);
                 self.ask(request, &mut offer).await;
             }
@@ -242,13 +240,21 @@ impl<W: Workers> Search<W> {
         request
     }
 
-    /// Send one request and start its jobs, unless the offer changes first.
+    /// Send one request and start its jobs. If the offer changes meanwhile, the leader answers at once.
     async fn ask(self: &Arc<Self>, request: FindJobsRequest, offer: &mut watch::Receiver<Offer>) {
         let leader = &self.attempts.group.leader;
+        let mut found = std::pin::pin!(runtime::timeout(
+            FIND_TIMEOUT,
+            leader.find_jobs(request.clone())
+        ));
         let found = tokio::select! {
             biased;
-            found = runtime::timeout(FIND_TIMEOUT, leader.find_jobs(request.clone())) => found,
-            Ok(()) = offer.changed() => return,
+            found = &mut found => found,
+            // Just dropping the request would leave jobs reserved, if its answer is already on the way.
+            _ = offer.changed() => match self.attempts.tell_leader(&request.pool, request.version, None).await {
+                true => found.await,
+                false => return,
+            },
         };
         let rows = match found {
             Ok(Some(found)) => self.ready_rows(found).await,

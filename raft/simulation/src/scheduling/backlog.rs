@@ -51,18 +51,13 @@ pub(super) enum Owner {
 
 pub(super) async fn run(cluster: &Cluster, kind: Kind, owner: Owner) -> Result<(), String> {
     let clock = cluster.nodes[0].clock;
-    let job = |user: &'static str, number: usize, tool: Tool, duration: Duration| Job {
-        user,
-        name: number.to_string(),
-        work: Work {
+    let job = |user: &'static str, number: usize, tool: Tool, duration: Duration| {
+        let work = Work {
             tool,
             duration,
             crashes: false,
-        },
-        timeout: FOREVER,
-        due: clock.now(),
-        reservations: 0,
-        attempt: None,
+        };
+        Job::new(user, number, work, clock.now())
     };
     let (tool, duration, expected) = match (kind, owner) {
         (Kind::Waits, Owner::One) => (Tool::Wait, WAIT_TIME, 94..=95),

@@ -31,6 +31,10 @@ impl WorkerDirectory for Node {
         loads
     }
 
+    fn has_version(&self, _: &Load, _: &str, _: u64) -> bool {
+        true
+    }
+
     fn affinity(&self, _: &str) -> Affinity {
         Affinity::Hint
     }
@@ -57,6 +61,10 @@ impl WorkerDirectory for Node {
 pub(super) async fn poll_peers(node: Arc<Node>, nodes: Arc<[Arc<Node>]>) {
     loop {
         sleep(POLL_INTERVAL).await;
+        let versions = nodes.iter().filter(|other| other.id != node.id);
+        *lock(&node.peer_versions) = versions
+            .flat_map(|it| it.read(|pool| pool.versions()))
+            .collect();
         let mut peers = lock(&node.peers);
         for tool in TOOLS.map(|tool| format!("{tool:?}")) {
             let others = nodes.iter().filter(|other| other.id != node.id);
@@ -64,7 +72,7 @@ pub(super) async fn poll_peers(node: Arc<Node>, nodes: Arc<[Arc<Node>]>) {
             peers.insert(tool.clone(), loads.collect());
         }
         let free_slots = |tool: &str| {
-            let is_usable = |load: &&Load| load.waiting == 0 && !load.circuit_open;
+            let is_usable = |load: &&Load| load.waiting == 0 && load.can_run();
             let usable = peers[tool].iter().filter(is_usable);
             usable.map(|load| load.free as usize).sum()
         };

@@ -16,10 +16,8 @@ use crate::world::{World, lock};
 const INTERVAL: Duration = Duration::from_millis(50);
 /// How long a call may wait while a slot on another node is idle.
 const CALL_WAIT_MAX: Duration = POLL_INTERVAL.saturating_mul(3);
-/// How long the leader can keep a job that it has suggested to one node from the others, including its jitter.
-const RESERVATION_MAX: Duration = Duration::from_millis(1_250);
-/// How long a job may wait beside an idle slot, apart from its reservations.
-const JOB_WAIT_MAX: Duration = Duration::from_millis(250);
+/// How long a job may wait beside an idle slot. Each of the other two nodes may get it first, and find no slot for it.
+const JOB_WAIT_MAX: Duration = Duration::from_millis(1_500);
 /// How long messages may take between a pool and its workers, and between the nodes.
 const LAG: Duration = Duration::from_millis(200);
 
@@ -50,7 +48,7 @@ pub(super) async fn watch(world: &World, nodes: &[Arc<Node>], jobs: &Jobs) -> St
             // A quick call can take the last slot and finish between two checks.
             idle = idle.max(seen_idle.min(now - *lock(&node.full_at)));
             // A pool keeps a slot for calls.
-            let takes_jobs = is_idle && node.read(|pool| pool.job_capacity().is_some());
+            let takes_jobs = is_idle && node.read(|pool| pool.job_capacity(0).is_some());
             let held = conditions.held_for(format!("takes jobs {}", node.id), takes_jobs, now);
             idle_for_jobs = idle_for_jobs.max(held);
         }
@@ -71,9 +69,7 @@ pub(super) async fn watch(world: &World, nodes: &[Arc<Node>], jobs: &Jobs) -> St
                 row.place == JobPlace::Ready && row.losses == 0 && job.work.tool != Tool::Exclusive
             });
             let ready = conditions.held_for(format!("ready {id}"), could_run, now);
-            // Each of the other two nodes may get the job before the idle one, and find no slot for it.
-            let reserved = RESERVATION_MAX * job.reservations.clamp(1, 2);
-            if ready.min(idle_for_jobs) > JOB_WAIT_MAX + reserved {
+            if ready.min(idle_for_jobs) > JOB_WAIT_MAX {
                 return format!("job {id} waits while a slot is idle: {:?}", job.work);
             }
             let has_begun =

@@ -1,8 +1,9 @@
 //! A model test of the whole scheduler: the real placement, pools, job runner and job log of three nodes, with fake workers.
 //!
 //! Ann's calls time out or are cancelled, and her jobs hang or crash their worker. Bob's work is healthy. Every call must be
-//! answered, all of Bob's jobs must succeed, no timer may fire early, and `checks` must hold throughout. Half of the
-//! seeds run a `backlog` instead.
+//! answered, all of Bob's jobs must succeed, no timer may fire early, and `checks` must hold throughout. Workers get
+//! tainted, and in fleets they have two versions, fall silent and block their event loops. Other seeds run a `backlog` or an
+//! `update` instead.
 
 mod backlog;
 mod calls;
@@ -10,7 +11,10 @@ mod checks;
 mod node;
 #[path = "../../../../node/daemon/src/tools/placement/rules.rs"]
 mod placement;
+#[path = "../../../../node/daemon/src/runner/preference.rs"]
+mod preference;
 mod runner;
+mod update;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +25,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use simulated_raft::simulation::{sleep, spawn};
 use snakepit_machine::{Body, Commit, CommitJobs, DIGEST_BYTES, JobRows as _, JobState, SubmitJob};
-use snakepit_pool::model::{self, FOREVER, Tool, Work};
+use snakepit_pool::PoolKind;
+use snakepit_pool::model::{self, Code, FOREVER, Tool, Work};
 
 use self::calls::Call;
 use self::node::{Clock, Node};
@@ -55,20 +60,71 @@ enum Action {
         timeout: Duration,
         delay_ms: u64,
     },
-    RestartWorkers,
+    /// Something happens to the workers of a node.
+    Fault(fn(&mut model::Node)),
+}
+
+/// The pool on each node.
+#[derive(Clone, Copy)]
+struct Layout {
+    kind: PoolKind,
+    codes: [&'static [Code]; 3],
+    slots: u32,
+    /// Whether the tools return streams.
+    streams: bool,
+    /// The runs per second of [`Tool::Slow`]; 0 for no limit.
+    rate: u32,
+}
+
+impl Layout {
+    fn managed((size, slots): (usize, u32)) -> Self {
+        Self {
+            kind: PoolKind::Managed,
+            ..Self::fleet([&[Code::Old; 4][..size]; 3], slots)
+        }
+    }
+
+    fn fleet(codes: [&'static [Code]; 3], slots: u32) -> Self {
+        Self {
+            kind: PoolKind::Fleet,
+            codes,
+            slots,
+            streams: false,
+            rate: 0,
+        }
+    }
 }
 
 /// Run one seed to its end.
 pub async fn run(seed: u64) -> Result<Report, String> {
-    let pools = [(1, 1), (4, 1), (1, 8), (2, 8), (1, 100), (1, 256)];
-    let number = seed as usize % (pools.len() + backlog::SCENARIOS.len());
-    let Some(pool) = pools.get(number) else {
-        let (kind, owner) = backlog::SCENARIOS[number - pools.len()];
-        let cluster = Cluster::start(seed, backlog::POOL, kind == backlog::Kind::Streams).await?;
-        backlog::run(&cluster, kind, owner).await?;
+    use Code::{New, Old};
+    let managed = [(1, 1), (4, 1), (1, 8), (2, 8), (1, 100), (1, 256)].map(Layout::managed);
+    let fleets = [
+        Layout::fleet([&[Old], &[Old], &[New]], 8),
+        Layout::fleet([&[Old, New], &[Old], &[]], 100),
+    ];
+    let layouts = [&managed[..], &fleets].concat();
+    let number = seed as usize % (layouts.len() + backlog::SCENARIOS.len() + update::SCENARIOS);
+    let Some(layout) = layouts.get(number) else {
+        let cluster = match backlog::SCENARIOS.get(number - layouts.len()) {
+            Some(&(kind, owner)) => {
+                let streams = kind == backlog::Kind::Streams;
+                let cluster = Cluster::start(
+                    seed,
+                    Layout {
+                        streams,
+                        ..Layout::managed(backlog::POOL)
+                    },
+                )
+                .await?;
+                backlog::run(&cluster, kind, owner).await?;
+                cluster
+            }
+            None => update::run(seed, number - layouts.len() - backlog::SCENARIOS.len()).await?,
+        };
         return Ok(report(&cluster, 0));
     };
-    let cluster = Cluster::start(seed, *pool, false).await?;
+    let cluster = Cluster::start(seed, *layout).await?;
     let actions = workload(&mut StdRng::seed_from_u64(seed));
     let operations = actions.len() as u64;
     let perform = |(number, (time, action))| cluster.perform(number, time, action);
@@ -151,15 +207,21 @@ fn workload(random: &mut StdRng) -> Vec<(Duration, Action)> {
                 )
             })),
             3 => actions.push((burst, call("ann", hang, None, soon))),
-            4 => actions.push((burst, Action::RestartWorkers)),
+            4 => actions.push((burst, Action::Fault(model::Node::restart_workers))),
             _ => {}
         }
+        let fault = [model::Node::taint_a_worker, model::Node::make_unresponsive]
+            [random.random_range(0..2)];
+        actions.push((
+            burst.saturating_sub(ms(random.random_range(0..5_000))),
+            Action::Fault(fault),
+        ));
     }
     actions
 }
 
 impl Cluster {
-    async fn start(seed: u64, (size, slots): (usize, u32), streams: bool) -> Result<Self, String> {
+    async fn start(seed: u64, layout: Layout) -> Result<Self, String> {
         let world = world::start_cluster(seed, false).await?;
         world.network.cancel_dropped_requests();
         for user in ["ann", "bob"] {
@@ -167,7 +229,13 @@ impl Cluster {
             created.ok_or("a session was not created")??;
         }
         let (clock, jobs) = (Clock::start(), Jobs::default());
-        let pool = |id| model::Node::new(3 * seed + id, size, slots, clock.now());
+        let pool = |id: u64| {
+            let codes = layout.codes[id as usize - 1];
+            let mut pool =
+                model::Node::new(3 * seed + id, layout.kind, codes, layout.slots, clock.now());
+            pool.set_rate(layout.rate);
+            pool
+        };
         let nodes: Arc<[_]> = (1..=3).map(|id| Node::start(id, clock, pool(id))).collect();
         for node in nodes.iter() {
             spawn(calls::poll_peers(node.clone(), nodes.clone()));
@@ -175,7 +243,7 @@ impl Cluster {
                 world: world.clone(),
                 node: node.clone(),
                 jobs: jobs.clone(),
-                streams,
+                streams: layout.streams,
             });
             let run =
                 |group: simulated_raft::Group| async move { group.run_jobs(workers, NODE_TIMEOUT) };
@@ -205,20 +273,16 @@ impl Cluster {
                     timeout,
                     delay_ms,
                 } => {
+                    // The cluster's clock counts whole milliseconds.
+                    let due = node.clock.now() + ms(delay_ms.saturating_sub(1));
                     let job = Job {
-                        user,
-                        name: number.to_string(),
-                        work,
                         timeout,
-                        // The cluster's clock counts whole milliseconds.
-                        due: node.clock.now() + ms(delay_ms.saturating_sub(1)),
-                        reservations: 0,
-                        attempt: None,
+                        ..Job::new(user, number, work, due)
                     };
                     self.run_job(job, delay_ms).await
                 }
-                Action::RestartWorkers => {
-                    node.update(model::Node::restart_workers);
+                Action::Fault(fault) => {
+                    node.update(fault);
                     Ok(())
                 }
             }

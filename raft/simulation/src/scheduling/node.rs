@@ -41,6 +41,8 @@ pub(super) struct Node {
     pub job_left: Notify,
     /// The loads of the other nodes at the last poll, by tool.
     pub peers: Mutex<BTreeMap<String, Vec<Load>>>,
+    /// Their versions at that time.
+    pub peer_versions: Mutex<Vec<(u64, model::Code)>>,
 }
 
 impl Node {
@@ -53,6 +55,7 @@ impl Node {
             changed: Notify::new(),
             job_left: Notify::new(),
             peers: Mutex::default(),
+            peer_versions: Mutex::default(),
         });
         let own = node.clone();
         spawn(async move {
@@ -71,7 +74,7 @@ impl Node {
         pool.advance(self.clock.now());
         let result = read(&mut pool);
         if pool.job_count() < jobs {
-            self.job_left.notify_one();
+            self.job_left.notify_waiters();
         }
         result
     }

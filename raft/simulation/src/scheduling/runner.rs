@@ -1,18 +1,23 @@
 //! Connects the real job runner of a node to its pool.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use simulated_raft::simulation::timeout;
 use simulated_raft::{Attempt, Ending, PoolOffer, ReadyJob, Start, Stop, ToolOffer, Workers};
-use snakepit_machine::{Body, Commit, CommitJobs, EndAttempt, JobRules};
-use snakepit_pool::model::{RESERVATION_TIMEOUT, Tool, Work};
-use snakepit_pool::{CallError, JobTerms};
+use snakepit_machine::wording::{suspect_group, with_suspect_group};
+use snakepit_machine::{
+    Body, Commit, CommitJobs, EndAttempt, JobPlace, JobRows as _, JobRules, Rate,
+};
+use snakepit_pool::model::{Code, FOREVER, RESERVATION_TIMEOUT, Tool, Work};
+use snakepit_pool::{CallError, JobRoom, JobTerms, JobTool};
 use snakepit_proto::capacity::JobCapacity;
 use tokio::sync::oneshot;
 
 use super::node::Node;
+use super::preference::{Fit, is_retry};
 use crate::clients::propose;
 use crate::world::{World, lock};
 
@@ -25,13 +30,45 @@ pub(super) struct Job {
     pub timeout: Duration,
     /// It must not begin earlier.
     pub due: Instant,
-    /// How often a node has tried to reserve a slot for it.
-    pub reservations: u32,
+    /// The only code that accepts it.
+    pub needs: Option<Code>,
+    /// Whether the schemas show that. Otherwise, other code must try it.
+    pub is_predictable: bool,
+    /// Whether each run raises. Its retries then come from its code, and only the new one has any.
+    pub raises: bool,
+    /// The code that has rejected it.
+    pub tried: BTreeSet<Code>,
+    /// The code and the start of each run.
+    pub runs: Vec<(Code, Instant)>,
     /// The node and the key of its latest attempt.
     pub attempt: Option<(Arc<Node>, u64)>,
 }
 
 impl Job {
+    pub(super) fn new(user: &'static str, number: usize, work: Work, due: Instant) -> Self {
+        Self {
+            user,
+            name: number.to_string(),
+            work,
+            timeout: FOREVER,
+            due,
+            needs: None,
+            is_predictable: false,
+            raises: false,
+            tried: BTreeSet::new(),
+            runs: Vec::new(),
+            attempt: None,
+        }
+    }
+
+    fn fit(&self, code: Code) -> Fit {
+        Fit {
+            is_repeatable: !self.raises || code == Code::New,
+            was_tried: self.tried.contains(&code),
+            mismatches: self.is_predictable && self.needs.is_some_and(|it| it != code),
+        }
+    }
+
     pub(super) fn id(&self) -> String {
         format!("{}@{}", self.name, self.user)
     }
@@ -51,18 +88,27 @@ pub(super) struct NodeWorkers {
 pub(super) struct Reservation {
     node: Arc<Node>,
     key: u64,
-    id: String,
+    job: Job,
+    code: Code,
+    terms: JobTerms,
     granted: oneshot::Receiver<()>,
 }
 
 impl simulated_raft::Reservation for Reservation {
     async fn granted(&mut self) -> bool {
         let granted = timeout(RESERVATION_TIMEOUT, &mut self.granted).await;
-        matches!(granted, Ok(Ok(())))
+        let is_granted = matches!(granted, Ok(Ok(())));
+        // The first node always has workers.
+        if !is_granted && self.node.id == 1 {
+            self.node
+                .update(|pool| pool.empty_worker(self.job.id(), self.job.work, self.terms));
+        }
+        is_granted
     }
 
     fn free_slot(&mut self) {
-        self.node.update(|pool| pool.free_slot(self.key, &self.id));
+        self.node
+            .update(|pool| pool.free_slot(self.key, self.job.id(), self.job.work, self.terms));
     }
 }
 
@@ -73,15 +119,38 @@ impl Drop for Reservation {
 }
 
 impl NodeWorkers {
-    fn terms(&self, ready: &ReadyJob) -> (Job, JobTerms) {
+    /// The job, the code that would run it, and its terms there. `None` if that version has gone.
+    fn terms(&self, ready: &ReadyJob) -> Option<(Job, Code, JobTerms)> {
+        let versions = self.node.read(|pool| pool.versions());
+        let (version, code) = versions.into_iter().find(|it| it.0 == ready.version)?;
         let job = lock(&self.jobs)[&ready.row.id()].clone();
         let terms = JobTerms {
             timeout: job.timeout,
-            is_repeatable: true,
-            is_exclusive: job.work.tool == Tool::Exclusive,
+            is_repeatable: job.fit(code).is_repeatable,
+            is_exclusive: job.work.tool == Tool::Exclusive || !ready.may_start_late(),
             was_lost: ready.row.losses > 0,
+            group_max: ready
+                .row
+                .ending
+                .as_ref()
+                .and_then(|it| suspect_group(&it.reason)),
+            version,
         };
-        (job, terms)
+        Some((job, code, terms))
+    }
+
+    /// The versions here, and on the other nodes at their last poll.
+    fn known_versions(&self) -> BTreeSet<(u64, Code)> {
+        let own = self.node.read(|pool| pool.versions()).into_iter();
+        own.chain(lock(&self.node.peer_versions).clone()).collect()
+    }
+
+    fn is_ready(&self, id: &str) -> bool {
+        let (name, user) = id.split_once('@').unwrap_or_default();
+        let row = self.world.machines()[&self.node.id]
+            .state
+            .read(|rows| rows.open_job(user, name));
+        matches!(row, Ok(Some(row)) if row.place == JobPlace::Ready)
     }
 }
 
@@ -91,24 +160,40 @@ impl Workers for NodeWorkers {
     type End = &'static str;
 
     fn offers(&self) -> Vec<PoolOffer> {
-        let (slots, tools) = self.node.read(|pool| pool.job_offer());
-        let offer = |(name, _): (String, u32)| ToolOffer {
+        self.node
+            .update(|pool| pool.check_awaited_suspect(|id| self.is_ready(id)));
+        let tool = |tool: JobTool| ToolOffer {
             is_default: true,
-            running_max: u32::from(name == "Exclusive"),
-            rate: None,
+            running_max: u32::from(tool.name == "Exclusive"),
+            rate: Rate::new(tool.durable.rate_runs, tool.durable.rate_window_ms),
             streams: self.streams,
-            name,
+            is_last_resort: tool.is_last_resort,
+            name: tool.name,
         };
-        Vec::from_iter((slots > 0).then(|| PoolOffer {
+        let offer = |room: JobRoom| PoolOffer {
             name: "default".into(),
-            slots: slots as u32,
-            tools: tools.into_iter().map(offer).collect(),
-        }))
+            version: room.version,
+            slots: room.slots as u32,
+            tools: room.tools.into_iter().map(tool).collect(),
+        };
+        self.node
+            .read(|pool| pool.job_rooms())
+            .into_iter()
+            .map(offer)
+            .collect()
     }
 
-    async fn capacity(&self, _: &str) -> JobCapacity {
+    fn view(&self, version: u64, _: &str) -> u64 {
+        match self.known_versions() {
+            known if known.len() < 2 => 0,
+            known => BuildHasherDefault::<DefaultHasher>::default()
+                .hash_one((version, Vec::from_iter(known.iter().map(|it| it.0)))),
+        }
+    }
+
+    async fn capacity(&self, _: &str, version: u64) -> JobCapacity {
         loop {
-            if let Some(capacity) = self.node.read(|pool| pool.job_capacity()) {
+            if let Some(capacity) = self.node.read(|pool| pool.job_capacity(version)) {
                 return capacity;
             }
             self.node.job_left.notified().await;
@@ -120,39 +205,60 @@ impl Workers for NodeWorkers {
     }
 
     fn reserve(&self, ready: &ReadyJob) -> Option<Reservation> {
-        let ((job, terms), id) = (self.terms(ready), ready.row.id());
-        lock(&self.jobs).get_mut(&id)?.reservations += 1;
-        let node = self.node.clone();
-        let (key, granted) = node.update(|pool| pool.reserve(id.clone(), job.work, terms));
+        let ((job, code, terms), node) = (self.terms(ready)?, self.node.clone());
+        let (key, granted) = node.update(|pool| pool.reserve(job.id(), job.work, terms));
         Some(Reservation {
             node,
             key,
-            id,
+            job,
+            code,
+            terms,
             granted,
         })
     }
 
     async fn rules(&self, ready: &ReadyJob) -> Start {
-        let (_, terms) = self.terms(ready);
+        let Some((job, code, terms)) = self.terms(ready) else {
+            return Start::Skip;
+        };
+        let others = self.known_versions().into_iter().map(|it| job.fit(it.1));
+        if job.fit(code).yields_to(others, is_retry(&ready.row)) {
+            return Start::Unsuited(self.view(ready.version, ""));
+        }
         let rules = JobRules {
-            repeatable: true,
+            repeatable: terms.is_repeatable,
+            retries: if job.raises && terms.is_repeatable {
+                2
+            } else {
+                0
+            },
             timeout_ms: terms.timeout.as_millis() as u64,
-            running_max: terms.is_exclusive.into(),
+            running_max: (job.work.tool == Tool::Exclusive).into(),
             ..JobRules::default()
         };
         Start::Claim { rules, next_ms: 0 }
     }
 
-    async fn run(
-        &self,
-        attempt: &Attempt,
-        reservation: &mut Reservation,
-    ) -> Result<&'static str, Stop> {
-        let ((job, terms), node) = (self.terms(&attempt.job), &self.node);
-        let (key, id) = (reservation.key, &reservation.id);
+    async fn run(&self, _: &Attempt, reservation: &mut Reservation) -> Result<&'static str, Stop> {
+        let &mut Reservation {
+            key,
+            code,
+            terms,
+            ref job,
+            ref node,
+            ..
+        } = reservation;
+        let (id, is_rejected) = (&job.id(), job.needs.is_some_and(|it| it != code));
+        if is_rejected {
+            node.update(|pool| pool.reject(key));
+        }
         let (started, answer) = node.update(|pool| pool.run_job(key, id.clone(), job.work, terms));
         if let Some(job) = lock(&self.jobs).get_mut(id) {
             job.attempt = Some((node.clone(), key));
+            match is_rejected {
+                true => _ = job.tried.insert(code),
+                false => job.runs.push((code, node.clock.now())),
+            }
         }
         let answer = answer.await.expect("every attempt is answered");
         let begun = node.read(|pool| pool.begun(key));
@@ -160,7 +266,21 @@ impl Workers for NodeWorkers {
             begun.is_none_or(|time| time >= job.due),
             "{id} has begun early"
         );
+        let reason = || with_suspect_group(started.next_group_max(), "its worker has died");
         match answer {
+            Ok(_) if is_rejected => {
+                let tried = lock(&self.jobs)[id].tried.clone();
+                let has_other_code = self
+                    .known_versions()
+                    .iter()
+                    .any(|it| !tried.contains(&it.1));
+                Ok(if has_other_code {
+                    EndAttempt::LATER
+                } else {
+                    "raised"
+                })
+            }
+            Ok(_) if job.raises => Ok("raised"),
             Ok(_) => {
                 assert!(begun.is_some(), "{id} has succeeded without running");
                 Ok("ok")
@@ -180,8 +300,8 @@ impl Workers for NodeWorkers {
                 );
                 Ok("raised")
             }
-            Err(_) if started.is_loss_excused() => Err(Stop::Interrupted(String::new())),
-            Err(_) => Err(Stop::Lost(String::new())),
+            Err(_) if started.is_loss_excused() => Err(Stop::Interrupted(reason())),
+            Err(_) => Err(Stop::Lost(reason())),
         }
     }
 
@@ -195,6 +315,7 @@ impl Workers for NodeWorkers {
             end: Some(EndAttempt {
                 call_id: attempt.call_id.clone(),
                 outcome: (*outcome).into(),
+                retry_after_ms: Some(0),
                 ..EndAttempt::default()
             }),
         });

@@ -54,15 +54,21 @@ impl World {
         call.deadline = timeout.map(|timeout| self.now + timeout);
         let timeout = timeout.unwrap_or(ms(self.state.settings.call_timeout_ms));
         let (key, deadline) = (self.new_key(), self.now + timeout);
+        let load = self.state.load(1, call.tool(), self.now);
         match self.admit(key, call, work) {
-            Ok(answer) => drop(self.calls.insert(
-                key,
-                Call {
-                    answer,
-                    deadline,
-                    user,
-                },
-            )),
+            Ok(answer) => {
+                if load.is_some_and(|load| load.free > 0) {
+                    self.check_starts_at_once(key);
+                }
+                self.calls.insert(
+                    key,
+                    Call {
+                        answer,
+                        deadline,
+                        user,
+                    },
+                );
+            }
             Err(error) => {
                 let is_full = matches!(error, CallError::QueueFull { .. })
                     && self.calls.len() >= self.state.settings.queue_max;

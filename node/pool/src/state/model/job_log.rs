@@ -31,6 +31,17 @@ pub(super) struct Job {
     pub(super) state: JobState,
     timeout: Duration,
     losses: u32,
+    group_max: Option<usize>,
+    /// The version for which it was last reserved.
+    version: u64,
+    /// Whether it raises in every worker.
+    pub(super) is_bad: bool,
+}
+
+impl Job {
+    fn is_ready(&self) -> bool {
+        matches!(self.state, JobState::Ready)
+    }
 }
 
 impl World {
@@ -41,6 +52,9 @@ impl World {
             state: JobState::Waiting,
             timeout,
             losses: 0,
+            group_max: None,
+            version: 0,
+            is_bad: false,
         });
         self.postpone(self.jobs.len() - 1, delay);
     }
@@ -63,25 +77,29 @@ impl World {
             is_repeatable: true,
             is_exclusive: job.work.tool == Tool::Exclusive,
             was_lost: job.losses > 0,
+            group_max: job.group_max,
+            version: job.version,
         };
         job_call(key, id.to_string(), job.work, terms)
     }
 
-    /// Reserve capacity for ready jobs, as many as the pool asks for. Returns whether there were any.
+    /// Reserve capacity for ready jobs, as many as the pool's versions ask for. Returns whether there were any.
     pub(super) fn fetch_jobs(&mut self) -> bool {
-        let is_ready = |job: &Job| matches!(job.state, JobState::Ready);
-        let capacity = self
-            .jobs
-            .iter()
-            .any(is_ready)
-            .then(|| self.state.job_capacity(self.now));
-        let Some(mut capacity) = capacity.flatten() else {
+        if !self.jobs.iter().any(Job::is_ready) {
+            return false;
+        }
+        let rooms = Vec::from_iter(self.state.job_rooms(self.now));
+        rooms.iter().any(|room| self.fetch_jobs_for(room))
+    }
+
+    fn fetch_jobs_for(&mut self, room: &crate::JobRoom) -> bool {
+        let Some(mut capacity) = self.state.job_capacity(room.version, self.now) else {
             return false;
         };
-        let (tools, before) = (self.state.job_tools(self.now), capacity.shares);
+        let before = capacity.shares;
         for id in 0..self.jobs.len() {
             let (job, key) = (&self.jobs[id], self.state.key_for_job(self.next_key + 1));
-            if capacity.shares == 0 || !is_ready(job) {
+            if capacity.shares == 0 || !job.is_ready() {
                 continue;
             }
             let has_turn = |other: &Job| {
@@ -91,12 +109,16 @@ impl World {
                 );
                 other.work.tool == Tool::Exclusive && !is_idle
             };
-            let call = self.job_call(id, key);
-            if tools.iter().all(|(name, _)| name != call.tool())
+            if room
+                .tools
+                .iter()
+                .all(|it| it.name != job.work.call().tool())
                 || (job.work.tool == Tool::Exclusive && self.jobs.iter().any(has_turn))
             {
                 continue;
             }
+            self.jobs[id].version = room.version;
+            let call = self.job_call(id, key);
             let shares = capacity
                 .quick_tools
                 .get(call.tool())
@@ -114,6 +136,8 @@ impl World {
             self.jobs[id].state = JobState::Reserved(key, granted);
             self.after(JOB_WAIT_MAX, move |world| {
                 if matches!(world.jobs[id].state, JobState::Reserved(reserved, _) if reserved == key) {
+                    let call = world.job_call(id, key);
+                    world.state.empty_worker_for(call.tool(), call.job.as_ref().unwrap(), world.now);
                     world.state.release(key, world.now);
                     world.postpone(id, SUGGESTION - JOB_WAIT_MAX);
                 }
@@ -151,6 +175,9 @@ impl World {
         let call = self.job_call(id, key);
         let attempt = call.job.clone().unwrap();
         self.attempts.insert(key);
+        if self.jobs[id].is_bad {
+            self.bad_inputs.insert(key);
+        }
         let answer = self.admit(key, call, self.jobs[id].work).unwrap();
         self.jobs[id].state = JobState::Running {
             attempt,
@@ -166,6 +193,7 @@ impl World {
         answer: Result<CallOutcome, CallError>,
     ) {
         let (job, begun) = (&mut self.jobs[id], self.begun.get(&attempt.key));
+        job.group_max = attempt.next_group_max();
         match answer {
             Ok(_) => assert!(begun.is_some(), "a job has succeeded without running"),
             Err(error) if !error.maybe_done() => {
@@ -193,6 +221,18 @@ impl World {
 
     /// A job that is shown as running has begun, apart from the time that messages take.
     pub(super) fn check_running_jobs(&mut self) {
+        let suspect = self
+            .state
+            .awaited_suspect(self.now)
+            .and_then(|id| id.parse::<usize>().ok());
+        if suspect.is_some_and(|id| {
+            matches!(
+                self.jobs[id].state,
+                JobState::Running { .. } | JobState::Ended(_)
+            )
+        }) {
+            self.state.stop_emptying(self.now);
+        }
         let unstarted = self.state.unstarted_jobs();
         for job in &mut self.jobs {
             if let JobState::Running {

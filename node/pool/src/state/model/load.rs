@@ -146,7 +146,7 @@ fn a_sick_worker_gets_few_calls_until_it_recovers() {
         let named = |world: &World| -> Vec<_> {
             let workers = world.state.workers.iter();
             workers
-                .map(|it| world.state.failing_tools(it).join(","))
+                .map(|it| world.state.failing_tools(it, world.now).join(","))
                 .collect()
         };
         assert_eq!(named(&world), ["Slow", "", ""]);
@@ -160,8 +160,8 @@ fn a_sick_worker_gets_few_calls_until_it_recovers() {
 }
 
 #[test]
-fn a_sick_worker_gets_little_of_a_burst() {
-    for (slots, duration, are_jobs) in [(1, CALL, true), (2, 50 * CALL, true), (2, CALL / 2, false)]
+fn a_sick_worker_gets_little_of_a_burst_once_the_tool_has_succeeded_elsewhere() {
+    for (slots, duration, are_jobs) in [(1, CALL, true), (2, 20 * CALL, true), (2, CALL / 2, false)]
     {
         let mut world = World::loaded(3, slots);
         let sick = world.state.workers[0].key();
@@ -171,10 +171,14 @@ fn a_sick_worker_gets_little_of_a_burst() {
             duration,
             crashes: false,
         };
+        // Until the first of these have succeeded, its exceptions might as well come from bad inputs.
+        for _ in 0..2 * slots + 5 {
+            world.add_job(ms(0), work, FOREVER);
+        }
         for _ in 0..350 {
             match are_jobs {
-                true => world.add_job(ms(0), work, FOREVER),
-                false => world.add_call(ms(0), "bob", work, None),
+                true => world.add_job(duration + CALL / 4, work, FOREVER),
+                false => world.add_call(duration + CALL / 4, "bob", work, None),
             }
         }
         world.run();
@@ -229,6 +233,33 @@ fn bad_inputs_idle_no_worker_while_the_other_is_stuck() {
     world.add_call(ms(500), "bob", work(CALL), Some(ms(3_000)));
     world.run();
     assert_eq!(world.success_rate("bob"), 1.0);
+}
+
+#[test]
+fn bad_jobs_delay_no_good_one_beside_idle_workers() {
+    for (size, bad) in [(2, 10), (3, 14), (3, 100)] {
+        let mut world = World::loaded(size, 1);
+        Arc::make_mut(&mut world.state.settings).slots_for_calls = 0.into();
+        let work = |tool, duration| Work {
+            tool,
+            duration,
+            crashes: false,
+        };
+        let began = world.now;
+        world.add_job(ms(0), work(Tool::Wait, ms(600_000)), FOREVER);
+        for number in 1..=bad + 6 {
+            world.add_job(ms(100), work(Tool::Slow, ms(10)), FOREVER);
+            world.jobs[number].is_bad = number <= bad;
+        }
+        while world.open > 1 {
+            assert!(
+                world.step() < began + ms(2_000),
+                "{bad} bad jobs in {size} workers"
+            );
+        }
+        let is_blamed = |worker| !world.state.failing_tools(worker, world.now).is_empty();
+        assert!(!world.state.workers.iter().any(is_blamed));
+    }
 }
 
 impl World {

@@ -9,7 +9,10 @@
 )]
 
 mod callers;
+#[cfg(test)]
+mod fleets;
 mod job_log;
+mod laws;
 #[cfg(test)]
 mod load;
 #[cfg(feature = "model")]
@@ -32,12 +35,14 @@ use tokio::sync::oneshot;
 
 use self::callers::{Call, Response};
 use self::job_log::Job;
+pub use self::workers::Code;
 use self::workers::Process;
 use super::{CancelResult, FIRST_KEY, ResultSender, STALL, State, Ticket, Timer, Worker};
 use crate::call::{CallOutcome, ToolCall};
 use crate::connection::{Connection, WorkerKey};
 use crate::error::CallError;
 use crate::job::{JobAttempt, JobTerms};
+use crate::kind::PoolKind;
 use crate::reasons::RetireReason;
 use crate::settings::{Concurrency, PoolSettings};
 
@@ -127,6 +132,10 @@ struct World {
     sick: HashSet<WorkerKey>,
     /// The calls that raise in every worker.
     bad_inputs: HashSet<u64>,
+    /// The attempts whose arguments their worker rejects.
+    rejected: HashSet<u64>,
+    /// The runs per second that [`Tool::Slow`] declares; 0 for no limit.
+    rate: u32,
     /// What each admitted call or attempt does.
     work: BTreeMap<u64, Work>,
     /// When the function of each one has begun.
@@ -143,12 +152,19 @@ struct World {
 
 impl World {
     fn new(seed: u64, size: usize, slots: u32, is_asyncio: bool) -> Self {
-        Self::starting_at(Instant::now(), seed, size, slots, is_asyncio)
+        let (now, codes) = (Instant::now(), vec![Code::Old; size]);
+        Self {
+            is_asyncio,
+            ..Self::starting_at(now, seed, PoolKind::Managed, &codes, slots)
+        }
     }
 
-    fn starting_at(now: Instant, seed: u64, size: usize, slots: u32, is_asyncio: bool) -> Self {
+    /// A pool with one worker for each of `codes`.
+    fn starting_at(now: Instant, seed: u64, kind: PoolKind, codes: &[Code], slots: u32) -> Self {
+        let is_fleet = kind == PoolKind::Fleet;
         let settings = PoolSettings {
-            size,
+            size: if is_fleet { 0 } else { codes.len() },
+            served_by: if is_fleet { "shop" } else { "" }.into(),
             slots,
             concurrency: Concurrency::Thread,
             ..PoolSettings::default()
@@ -156,18 +172,20 @@ impl World {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = Self {
             seed,
-            state: State::new(Arc::new(settings)),
+            state: State::new(Arc::new(settings), kind),
             now,
             import_time: ms(random.random_range(20..3_000)),
             random,
             events: BTreeMap::new(),
             next_key: FIRST_KEY,
-            is_asyncio,
+            is_asyncio: false,
             shares_cpu: false,
             processes: BTreeMap::new(),
             crashes: 0,
             sick: HashSet::new(),
             bad_inputs: HashSet::new(),
+            rejected: HashSet::new(),
+            rate: 0,
             work: BTreeMap::new(),
             begun: BTreeMap::new(),
             calls: BTreeMap::new(),
@@ -177,8 +195,8 @@ impl World {
             open: 0,
             is_watching: false,
         };
-        for _ in 0..size {
-            world.start_process(false, None);
+        for code in codes {
+            world.start_process(*code, false, None);
         }
         world.tick();
         world
@@ -205,6 +223,7 @@ impl World {
 
     /// The periodic work of the watchdog and the job runner.
     fn tick(&mut self) {
+        self.send_heartbeats();
         self.state.dispatch_waiting(self.now);
         self.check_running_jobs();
         self.after(ms(200), Self::tick);
@@ -300,41 +319,6 @@ impl World {
         let grace = self.state.cancel_grace(key);
         if self.state.cancel_call(key, "", is_timeout, error, self.now) == CancelResult::Running {
             self.after(grace, move |world| world.state.give_up_cancelled(key));
-        }
-    }
-
-    /// No call waits in the pool while a worker could start it.
-    fn check_no_slot_is_idle(&self) {
-        if self.state.free() == 0 {
-            return;
-        }
-        let mut waiting = TOOLS.to_vec();
-        waiting.retain(|tool| {
-            let mut tickets = self.state.waiting.iter();
-            tickets.any(|(key, ticket)| !ticket.is_job() && self.work[key].tool == *tool)
-        });
-        for worker in self.state.ready() {
-            let is_dying = worker.connection.kill_reason.initialized();
-            let is_taken = worker
-                .running
-                .values()
-                .any(|it| it.ticket.group_max == Some(0));
-            let may_be_ejected = !worker.streaks.is_empty();
-            if is_dying || is_taken || may_be_ejected || worker.running.len() >= worker.slots {
-                continue;
-            }
-            let has_sync = worker
-                .running
-                .values()
-                .any(|it| it.ticket.call.tool() != "Wait");
-            for tool in &waiting {
-                let needs_thread = self.is_asyncio && *tool != Tool::Wait;
-                assert!(
-                    needs_thread && has_sync,
-                    "{tool:?} waits while {} is idle",
-                    worker.id
-                );
-            }
         }
     }
 }

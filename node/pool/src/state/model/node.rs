@@ -3,7 +3,7 @@
 use snakepit_proto::capacity::JobCapacity;
 
 use super::*;
-pub use super::{Answer, FOREVER, TOOLS, Tool, Work};
+pub use super::{Answer, Code, FOREVER, TOOLS, Tool, Work};
 use crate::call::Load;
 
 /// How long a reservation waits for its slot.
@@ -13,9 +13,35 @@ pub const RESERVATION_TIMEOUT: Duration = crate::state::JOB_WAIT_MAX;
 pub struct Node(World);
 
 impl Node {
-    /// A pool whose workers start at `now`.
-    pub fn new(seed: u64, size: usize, slots: u32, now: Instant) -> Self {
-        Self(World::starting_at(now, seed, size, slots, false))
+    /// A pool whose workers start at `now`, one for each of `codes`.
+    pub fn new(seed: u64, kind: PoolKind, codes: &[Code], slots: u32, now: Instant) -> Self {
+        Self(World::starting_at(now, seed, kind, codes, slots))
+    }
+
+    /// Limit [`Tool::Slow`] to this many runs per second, before the workers have started.
+    pub fn set_rate(&mut self, runs: u32) {
+        self.0.rate = runs;
+    }
+
+    /// The id and the code of each version.
+    pub fn versions(&self) -> Vec<(u64, Code)> {
+        let versions = self.0.state.versions();
+        versions
+            .map(|it| (it.version, self.0.processes[&it.key()].code))
+            .collect()
+    }
+
+    /// The platform removes the workers with this code.
+    pub fn remove_workers(&mut self, code: Code) {
+        self.0.remove_processes(code);
+    }
+
+    pub fn taint_a_worker(&mut self) {
+        self.0.taint_a_worker();
+    }
+
+    pub fn make_unresponsive(&mut self) {
+        self.0.make_unresponsive();
     }
 
     /// Run everything that is due by `now`. Returns the time of the next event.
@@ -55,13 +81,11 @@ impl Node {
     }
 
     pub fn load(&self, node: u64, tool: &str) -> Option<Load> {
-        self.0
-            .state
-            .load(node, crate::PoolKind::Managed, tool, self.0.now)
+        self.0.state.load(node, tool, self.0.now)
     }
 
     pub fn quick_wait(&self, tool: &str) -> Option<Duration> {
-        self.0.state.quick_wait(tool)
+        self.0.state.quick_wait(tool, self.0.now)
     }
 
     pub fn give_back(&mut self, free_slots: impl Fn(&str) -> usize) {
@@ -70,8 +94,13 @@ impl Node {
 
     /// Whether a worker could start any call or job now.
     pub fn has_idle_slot(&self) -> bool {
-        let is_idle = |worker: &Worker| worker.free() > 0 && !worker.is_worn_out();
-        self.0.state.ready().any(is_idle) && self.0.state.open_circuits(self.0.now).count() == 0
+        let (world, state) = (&self.0, &self.0.state);
+        let is_idle =
+            |worker: &Worker| world.could_start(worker, Tool::Wait) && !worker.is_worn_out();
+        state.workers.iter().any(is_idle)
+            && state
+                .specs()
+                .all(|it| !state.is_circuit_open(&it.name, world.now))
     }
 
     /// Since when the oldest call in the queue has waited.
@@ -80,14 +109,12 @@ impl Node {
         calls.map(|ticket| ticket.admitted).min()
     }
 
-    /// The number of slots for jobs, and the tools whose jobs could start soon.
-    pub fn job_offer(&self) -> (usize, Vec<(String, u32)>) {
-        let (state, now) = (&self.0.state, self.0.now);
-        (state.offered_job_slots(now), state.job_tools(now))
+    pub fn job_rooms(&self) -> Vec<crate::JobRoom> {
+        self.0.state.job_rooms(self.0.now).collect()
     }
 
-    pub fn job_capacity(&self) -> Option<JobCapacity> {
-        self.0.state.job_capacity(self.0.now)
+    pub fn job_capacity(&self, version: u64) -> Option<JobCapacity> {
+        self.0.state.job_capacity(version, self.0.now)
     }
 
     pub fn has_free_job_slot(&self) -> bool {
@@ -122,8 +149,34 @@ impl Node {
         (key, granted)
     }
 
-    pub fn free_slot(&mut self, key: u64, id: &str) {
-        self.0.state.free_slot(key, id, self.0.now);
+    pub fn free_slot(&mut self, key: u64, id: String, work: Work, terms: JobTerms) {
+        let job = job_call(key, id, work, terms).job.unwrap();
+        self.0.state.free_slot(key, &job, self.0.now);
+    }
+
+    /// Empty a worker for a job that must run alone.
+    pub fn empty_worker(&mut self, id: String, work: Work, terms: JobTerms) {
+        let call = job_call(0, id, work, terms);
+        self.0
+            .state
+            .empty_worker_for(call.tool(), call.job.as_ref().unwrap(), self.0.now);
+    }
+
+    /// Stop that if the job is no longer ready.
+    pub fn check_awaited_suspect(&mut self, is_ready: impl Fn(&str) -> bool) {
+        if self
+            .0
+            .state
+            .awaited_suspect(self.0.now)
+            .is_some_and(|id| !is_ready(id))
+        {
+            self.0.state.stop_emptying(self.0.now);
+        }
+    }
+
+    /// The worker will reject the arguments of the attempt in this reservation.
+    pub fn reject(&mut self, key: u64) {
+        self.0.rejected.insert(key);
     }
 
     pub fn release(&mut self, key: u64) {

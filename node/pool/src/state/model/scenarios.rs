@@ -5,56 +5,67 @@ use super::*;
 
 fn random_run(seed: u64) {
     let (size, slots) = [(1, 1), (4, 1), (1, 8), (2, 8), (1, 100), (1, 256)][seed as usize % 6];
-    let mut world = World::new(seed, size, slots, slots > 1 && seed % 4 == 3);
-    // Makes the quick tool known as quick, so that later work is prefetched.
-    for number in 0..40 {
-        let work = Work {
-            tool: Tool::Quick,
-            duration: Duration::from_micros(20),
-            crashes: false,
-        };
-        world.add_call(world.import_time + ms(number), "bob", work, None);
-    }
-    for _ in 0..12 {
-        let burst = world.import_time + world.up_to(30_000);
-        for _ in 0..world.random.random_range(1..12) {
-            let (work, delay) = (Work::healthy(&mut world.random), burst + world.up_to(3));
-            match world.random.random_bool(0.5) {
-                true => world.add_call(delay, "bob", work, None),
-                false => world.add_job(delay, work, FOREVER),
+    World::new(seed, size, slots, slots > 1 && seed % 4 == 3).run_bursts();
+}
+
+impl World {
+    /// Bursts of Bob's work, most of them next to a fault of Ann's or of a worker.
+    pub(super) fn run_bursts(&mut self) {
+        // Makes the quick tool known as quick, so that later work is prefetched.
+        for number in 0..40 {
+            let work = Work {
+                tool: Tool::Quick,
+                duration: Duration::from_micros(20),
+                crashes: false,
+            };
+            self.add_call(self.import_time + ms(number), "bob", work, None);
+        }
+        for _ in 0..12 {
+            let burst = self.import_time + self.up_to(30_000);
+            for _ in 0..self.random.random_range(1..12) {
+                let (work, delay) = (Work::healthy(&mut self.random), burst + self.up_to(3));
+                match self.random.random_bool(0.5) {
+                    true => self.add_call(delay, "bob", work, None),
+                    false => self.add_job(delay, work, FOREVER),
+                }
+            }
+            let hang = Work {
+                duration: FOREVER,
+                ..Work::healthy(&mut self.random)
+            };
+            self.after(burst - ms(1), World::taint_a_worker);
+            match self.random.random_range(0..6) {
+                0 => {
+                    let duration = self.up_to(1_000);
+                    let crash = Work {
+                        duration,
+                        crashes: true,
+                        ..hang
+                    };
+                    self.add_job(burst, crash, FOREVER);
+                }
+                1 => self.add_job(burst, hang, ms(2_000)),
+                2 => (0..7).for_each(|number| {
+                    self.add_call(burst + ms(300 * number), "ann", hang, Some(ms(250)))
+                }),
+                3 => self.add_cancelled_call(burst, hang),
+                4 => self.after(burst + ms(2), World::restart_workers),
+                _ => {}
             }
         }
-        let hang = Work {
-            duration: FOREVER,
-            ..Work::healthy(&mut world.random)
-        };
-        match world.random.random_range(0..6) {
-            0 => {
-                let duration = world.up_to(1_000);
-                let crash = Work {
-                    duration,
-                    crashes: true,
-                    ..hang
-                };
-                world.add_job(burst, crash, FOREVER);
-            }
-            1 => world.add_job(burst, hang, ms(2_000)),
-            2 => (0..7).for_each(|number| {
-                world.add_call(burst + ms(300 * number), "ann", hang, Some(ms(250)))
-            }),
-            3 => world.add_cancelled_call(burst, hang),
-            4 => world.after(burst + ms(2), World::restart_workers),
-            _ => {}
-        }
+        self.run();
     }
-    world.run();
+}
+
+pub(super) fn seeds() -> std::ops::Range<u64> {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let first: u64 = number("SNAKEPIT_SEED", 1);
+    first..first + number("SNAKEPIT_ROUNDS", 24)
 }
 
 #[test]
 fn one_users_faults_do_not_hurt_another() {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first: u64 = number("SNAKEPIT_SEED", 1);
-    (first..first + number("SNAKEPIT_ROUNDS", 24)).for_each(random_run);
+    seeds().for_each(random_run);
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn a_lost_chain_is_one_failure() {
     assert!(errors[0].maybe_done());
     let is_returned = |error: &CallError| matches!(error, CallError::NoneFree { .. });
     assert!(errors[1..].iter().all(is_returned), "{errors:?}");
-    assert_eq!(bench.state.open_circuits(bench.now).count(), 0);
+    assert!(!bench.state.is_circuit_open("echo", bench.now));
 }
 
 /// One variable of 1,000 bytes.
@@ -80,11 +80,11 @@ impl ValueSource for OneValue {
 
 #[test]
 fn only_own_workers_get_values_and_only_as_many_as_fit() {
-    for (offer, revision, expected) in [("", 2, 2), ("", 1, 0), ("other", 2, 0)] {
-        let mut bench = Bench::new(0, 0, 0);
+    use PoolKind::{Managed, Offer};
+    for (kind, revision, expected) in [(Managed, 2, 2), (Managed, 1, 0), (Offer, 2, 0)] {
+        let mut bench = Bench::of_kind(kind);
         let hello = worker_proto::Hello {
             slots: 8,
-            offer: offer.into(),
             revision,
             ..Default::default()
         };

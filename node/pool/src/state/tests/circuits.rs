@@ -124,7 +124,7 @@ fn own_timeouts_open_a_circuit_only_for_that_user_and_that_timeout() {
             "{refusal}"
         );
     }
-    assert_eq!(bench.state.open_circuits(bench.now).count(), 0);
+    assert!(!bench.state.is_circuit_open("echo", bench.now));
     assert_eq!(bench.state.circuits(bench.now).count(), 1);
     bench.now += Duration::from_secs(1);
     let trial = bench.call_as("ann", Some(250)).unwrap();
@@ -169,7 +169,7 @@ fn a_dead_worker_is_one_failure() {
     let _calls = [(); 6].map(|()| bench.call());
     bench.next_calls(1).unwrap();
     bench.remove_worker(1, false);
-    assert_eq!(bench.state.open_circuits(bench.now).count(), 0);
+    assert!(!bench.state.is_circuit_open("echo", bench.now));
 }
 
 #[test]

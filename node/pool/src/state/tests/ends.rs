@@ -81,7 +81,7 @@ fn a_call_that_is_cancelled_before_it_was_sent_is_never_sent() {
     let result = bench.update(|state, now| state.cancel_call(key, "", false, cancelled, now));
     assert_eq!(result, CancelResult::Unsent);
     assert_eq!(bench.next_calls(1), None);
-    assert_eq!(bench.state.free(), 1);
+    assert_eq!(bench.state.free(bench.now), 1);
 }
 
 #[test]
@@ -110,7 +110,10 @@ fn a_stuck_thread_costs_one_slot_until_a_successor_is_ready() {
     let connection = bench.state.worker_mut(1).unwrap().connection.clone();
     assert_eq!(connection.retire_reason.get(), Some(&RetireReason::Stuck));
     bench.send_result(1, other, 50_000, None);
-    assert_eq!((bench.state.free(), bench.kill_reason(1)), (2, None));
+    assert_eq!(
+        (bench.state.free(bench.now), bench.kill_reason(1)),
+        (2, None)
+    );
     bench.next_cancel(1);
     let (last, _c) = bench.call();
     assert_eq!(bench.next_calls(1), Some(vec![last]));
@@ -154,10 +157,9 @@ fn a_worker_gets_no_call_between_the_order_to_kill_it_and_its_end() {
 
 #[test]
 fn a_cancelled_call_of_an_external_process_uses_only_its_own_slot() {
-    let mut bench = Bench::new(0, 1, 1);
+    let mut bench = Bench::of_kind(PoolKind::Offer);
     let hello = worker_proto::Hello {
         slots: 2,
-        offer: "tools".into(),
         ..Default::default()
     };
     bench.join(1, hello);

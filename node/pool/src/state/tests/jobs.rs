@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::job::{JobAttempt, JobTerms};
-use crate::state::JOB_WAIT_MAX;
 use crate::state::jobs::TURNOVER;
+use crate::state::{EMPTYING_MAX, JOB_WAIT_MAX};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -55,7 +55,7 @@ impl Bench {
 
     fn free_shares(&self) -> u32 {
         self.state
-            .job_capacity(self.now)
+            .job_capacity(0, self.now)
             .map_or(0, |capacity| capacity.shares)
     }
 }
@@ -83,8 +83,9 @@ fn a_reservation_waits_for_a_slot_and_keeps_it_for_its_job() {
 fn a_job_that_frees_its_slot_keeps_its_capacity() {
     let mut bench = Bench::new(1, 1, 4);
     let (key, _) = bench.reserve(terms(false));
-    bench.update(|state, now| state.free_slot(key, "job", now));
-    assert_eq!((bench.state.free(), bench.free_shares()), (1, 0));
+    let job = job_call(key, terms(false)).job.unwrap();
+    bench.update(|state, now| state.free_slot(key, &job, now));
+    assert_eq!((bench.state.free(bench.now), bench.free_shares()), (1, 0));
     bench.update(|state, now| state.release(key, now));
     assert_eq!(bench.free_shares(), 32);
 }
@@ -147,7 +148,7 @@ fn a_large_pool_prefetches_a_quick_backlog_also_with_slow_commits_but_no_single_
                 }
             }
             bench.reserve(terms(true));
-            let capacity = bench.state.job_capacity(bench.now).unwrap();
+            let capacity = bench.state.job_capacity(0, bench.now).unwrap();
             let is_prefetched = capacity.quick_tools.contains_key("echo");
             assert_eq!(is_prefetched, expected, "{batch} jobs, {claim_ms} ms");
         }
@@ -220,19 +221,19 @@ fn a_job_that_waits_inside_its_worker_tries_the_free_ones_in_turn() {
 #[test]
 fn slots_of_long_calls_are_offered_to_jobs_only_after_a_result() {
     let mut bench = Bench::new(1, 1, 4);
-    let offered = |bench: &Bench| bench.state.offered_job_slots(bench.now);
+    let offered = |bench: &Bench| bench.state.offered_job_slots(0, bench.now);
     assert_eq!(offered(&bench), 1);
     let [(first, _first), (second, _second)] = [bench.call(), bench.call()];
     assert_eq!(offered(&bench), 0);
     bench.send_result(1, first, 50_000, None);
-    assert_eq!((bench.state.free(), offered(&bench)), (0, 1));
+    assert_eq!((bench.state.free(bench.now), offered(&bench)), (0, 1));
     let _job = bench.job(false);
     bench.now += TURNOVER;
     assert_eq!(offered(&bench), 0);
     // The slot of a job always counts.
     bench.send_result(1, second, 50_000, None);
     bench.now += TURNOVER;
-    assert_eq!((bench.state.free(), offered(&bench)), (0, 1));
+    assert_eq!((bench.state.free(bench.now), offered(&bench)), (0, 1));
 }
 
 #[test]
@@ -293,10 +294,10 @@ fn jobs_bypass_the_circuit() {
     for _ in 0..2 {
         bench.update(|state, now| state.record_failure("echo", now));
     }
-    assert_eq!(bench.state.job_tools(bench.now).len(), 1);
+    assert_eq!(bench.state.job_tools(0, bench.now).len(), 1);
     let (key, ..) = bench.job(true);
     bench.send_result(1, key, 50_000, None);
-    assert_eq!(bench.state.open_circuits(bench.now).count(), 1);
+    assert!(bench.state.is_circuit_open("echo", bench.now));
 }
 
 #[test]
@@ -368,11 +369,57 @@ fn a_large_pool_is_short_of_slots_at_95_percent_unless_its_reserve_is_explicit()
         });
         bench.join_with(1, slots, slots, &["echo", "chat"]);
         let is_limited = slots >= 20 && explicit.is_none();
-        let capacity = bench.state.job_capacity(bench.now).unwrap();
+        let capacity = bench.state.job_capacity(0, bench.now).unwrap();
         assert_eq!(capacity.large.is_some(), is_limited);
         while bench.state.tools_without_job_slots(bench.now).is_empty() {
             bench.reserve(terms(false)).1.try_recv().unwrap();
         }
         assert_eq!(bench.state.job_count(), expected, "{slots} slots");
     }
+}
+
+#[test]
+fn a_worker_with_several_streams_keeps_no_slot_for_calls() {
+    for (is_secondary, slots) in [(false, 1), (true, 2)] {
+        let mut bench = Bench::of_kind(PoolKind::Offer);
+        bench.join(
+            1,
+            worker_proto::Hello {
+                is_secondary,
+                ..hello(2, 2, &["echo"])
+            },
+        );
+        bench.beat(1, worker_proto::Heartbeat::default());
+        assert_eq!(bench.state.offered_job_slots(0, bench.now), slots);
+    }
+}
+
+#[test]
+fn a_fleet_empties_one_worker_for_a_suspect_but_not_for_hours() {
+    let mut bench = Bench::of_kind(PoolKind::Fleet);
+    bench.add_worker(1, 4, 4);
+    let (_, _long, _) = bench.job_with(JobTerms {
+        timeout: 100 * EMPTYING_MAX,
+        ..terms(true)
+    });
+    let alone = JobTerms {
+        group_max: Some(0),
+        version: bench.state.workers[0].version,
+        ..terms(true)
+    };
+    let suspect = job_call(0, alone).job.unwrap();
+    let takes_calls = |bench: &mut Bench| {
+        bench.update(|state, now| state.empty_worker_for("echo", &suspect, now));
+        bench.state.usable_slots("echo", bench.now).is_ok()
+    };
+    assert!(!takes_calls(&mut bench));
+    assert_eq!(bench.free_shares(), 0);
+    bench.now += EMPTYING_MAX;
+    assert!(takes_calls(&mut bench), "its job may run for a day");
+
+    bench.add_worker(2, 4, 4);
+    assert!(takes_calls(&mut bench), "the first worker goes on");
+    let (key, _answer, _) = bench.job_with(alone);
+    assert_eq!(bench.next_calls(2), Some(vec![key]));
+    assert_eq!(bench.state.awaited_suspect(bench.now), None);
 }

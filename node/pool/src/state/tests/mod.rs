@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::call::{CallOutcome, ToolCall};
 use crate::connection::{Connection, WorkerKey};
 use crate::error::CallError;
+use crate::kind::PoolKind;
 use crate::reasons::{KillReason, RetireReason};
 use crate::settings::{Affinity, Concurrency, PoolSettings};
 use crate::state::ticket::token;
@@ -56,6 +57,20 @@ fn call(tool: &str) -> ToolCall {
     }
 }
 
+fn hello(slots: u32, credits: u32, tools: &[&str]) -> worker_proto::Hello {
+    let spec = |name: &&str| ToolSpec {
+        name: (*name).into(),
+        ..Default::default()
+    };
+    worker_proto::Hello {
+        slots,
+        credits,
+        tools: tools.iter().map(spec).collect(),
+        revision: 1,
+        ..Default::default()
+    }
+}
+
 struct Bench {
     state: State,
     now: Instant,
@@ -65,15 +80,24 @@ struct Bench {
 impl Bench {
     /// Workers 1 to `workers`, with these slots and credits.
     fn new(workers: u64, slots: u32, credits: u32) -> Self {
-        let mut bench = Self {
-            state: State::new(Arc::new(settings())),
-            now: Instant::now(),
-            next: FIRST_KEY,
-        };
+        let mut bench = Self::of_kind(PoolKind::Managed);
         for key in 1..=workers {
             bench.add_worker(key, slots, credits);
         }
         bench
+    }
+
+    /// A pool without workers.
+    fn of_kind(kind: PoolKind) -> Self {
+        Self {
+            state: State::new(Arc::new(settings()), kind),
+            now: Instant::now(),
+            next: FIRST_KEY,
+        }
+    }
+
+    fn beat(&mut self, worker: WorkerKey, beat: worker_proto::Heartbeat) {
+        self.update(|state, now| state.handle_heartbeat(worker, &beat, now));
     }
 
     /// Change the state, then apply the effects.
@@ -88,25 +112,18 @@ impl Bench {
     }
 
     fn join_with(&mut self, key: WorkerKey, slots: u32, credits: u32, tools: &[&str]) {
-        let spec = |name: &&str| ToolSpec {
-            name: (*name).into(),
-            ..Default::default()
-        };
-        self.join(
-            key,
-            worker_proto::Hello {
-                slots,
-                credits,
-                tools: tools.iter().map(spec).collect(),
-                revision: 1,
-                ..Default::default()
-            },
-        );
+        self.join(key, hello(slots, credits, tools));
     }
 
     fn join(&mut self, key: WorkerKey, hello: worker_proto::Hello) {
         let connection = Arc::new(Connection::new(key, self.state.settings.clone()));
-        let worker = Worker::new(connection, format!("w{key}"), hello, self.now);
+        let worker = Worker::new(
+            connection,
+            self.state.kind,
+            format!("w{key}"),
+            hello,
+            self.now,
+        );
         self.update(|state, now| state.add_worker(worker, now));
     }
 

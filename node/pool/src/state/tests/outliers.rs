@@ -24,22 +24,19 @@ impl Bench {
             has_worker,
             has_free_slot,
         };
-        let tools = self.state.raising_tools().into_iter();
+        let tools = self.state.troubled_tools().into_iter();
         let reports = tools.map(|tool| (tool, elsewhere)).collect();
         self.update(|state, now| state.observe(reports, now));
     }
 
     /// Whether the node asks for calls of the tool.
     fn is_serving(&self) -> bool {
-        let load = self
-            .state
-            .load(1, crate::PoolKind::Managed, "echo", self.now)
-            .unwrap();
-        !load.circuit_open
+        let load = self.state.load(1, "echo", self.now).unwrap();
+        load.can_run()
     }
 
     fn takes_jobs(&self) -> bool {
-        !self.state.job_tools(self.now).is_empty()
+        !self.state.job_tools(0, self.now).is_empty()
     }
 }
 
@@ -54,27 +51,39 @@ fn a_failing_node_leaves_its_work_to_healthy_ones_except_for_probes() {
         "the tool raises everywhere"
     );
     bench.observe(100, true, false);
-    assert!(!bench.is_serving() && !bench.takes_jobs());
+    assert!(
+        bench.is_serving(),
+        "the inputs may have been bad, and the others are busy"
+    );
+    assert!(bench.state.job_tools(0, bench.now)[0].is_last_resort);
+    bench.observe(100, true, true);
+    assert!(
+        !bench.is_serving() && bench.takes_jobs(),
+        "only the leader knows who has a slot for a job"
+    );
     assert!(
         bench
             .state
             .tool_health(bench.now)
             .all(|it| it.ejected_slots == 8)
     );
-    bench.now += Duration::from_millis(bench.state.settings.queue_timeout_ms / 2);
-    assert!(
-        bench.is_serving(),
-        "the inputs may have been bad, and the others are stuck"
-    );
-    assert!(!bench.takes_jobs(), "jobs can wait");
-    bench.observe(100, true, true);
-    assert!(!bench.is_serving());
     for successes in [101, 102, 104, 108, 116, 132] {
         bench.observe(successes - 1, true, true);
         assert!(!bench.is_serving());
         bench.observe(successes, true, true);
         assert!(bench.is_serving() && bench.takes_jobs(), "a probe is due");
         bench.raise(1, &ToolError::default());
+        bench.observe(successes, true, false);
+        assert!(
+            !bench.is_serving() && !bench.takes_jobs(),
+            "the tool has just succeeded"
+        );
+        bench.now += Duration::from_secs(5);
+        let is_confirmed = successes >= 119;
+        assert_eq!(
+            (bench.is_serving(), bench.takes_jobs()),
+            (!is_confirmed, !is_confirmed)
+        );
     }
     let ((probe, _first), _second) = (bench.call(), bench.call());
     bench.observe(150, true, false);
@@ -87,7 +96,7 @@ fn a_failing_node_leaves_its_work_to_healthy_ones_except_for_probes() {
     bench.now += Duration::from_secs(300);
     assert!(bench.is_serving(), "the others don't take the work");
     bench.send_result(1, probe, 50_000, None);
-    assert!(bench.state.raising_tools().is_empty());
+    assert!(bench.state.troubled_tools().is_empty());
 }
 
 #[test]
@@ -98,5 +107,5 @@ fn suspensions_and_rejected_arguments_are_not_a_workers_fault() {
     postponed.postpone = true;
     bench.raise(5, &rejected);
     bench.raise(5, &postponed);
-    assert!(bench.state.raising_tools().is_empty());
+    assert!(bench.state.troubled_tools().is_empty());
 }

@@ -20,7 +20,7 @@ fn calls_use_free_slots_then_wait_then_are_refused() {
         .flatten()
         .collect();
     assert_eq!(sent, HashSet::from([first, second]));
-    assert_eq!((bench.state.queued(), bench.state.free()), (2, 0));
+    assert_eq!((bench.state.queued(), bench.state.free(bench.now)), (2, 0));
     // Calls are assigned in order.
     let worker = if &*bench.state.context(first, SECRET).unwrap().label == "w1" {
         1
@@ -166,11 +166,15 @@ fn a_call_keeps_its_place_if_no_free_slot_has_its_tool() {
 #[test]
 fn the_wait_of_a_quick_tool_grows_with_the_calls_at_its_worker() {
     let mut bench = Bench::new(1, 1, 3);
-    assert_eq!(bench.state.quick_wait("echo"), None, "it may be slow");
+    assert_eq!(
+        bench.state.quick_wait("echo", bench.now),
+        None,
+        "it may be slow"
+    );
     bench.make_quick(1);
     let mut answers = Vec::new();
     let waits = [(); 4].map(|()| {
-        let wait = bench.state.quick_wait("echo");
+        let wait = bench.state.quick_wait("echo", bench.now);
         answers.push(bench.call());
         wait
     });
@@ -191,7 +195,13 @@ fn a_tool_with_a_single_thread_waits_in_the_pool_and_holds_up_no_other() {
     let calls = [(); 5].map(|()| bench.call().0);
     let (other, _answer, _) = bench.admit(call("async"), Affinity::Hint);
     assert_eq!(bench.next_calls(1), Some(vec![calls[0], other]));
-    assert_eq!((bench.state.queued(), bench.state.free_for("echo")), (4, 0));
+    assert_eq!(
+        (
+            bench.state.queued(),
+            bench.state.usable_slots("echo", bench.now).unwrap()
+        ),
+        (4, 0)
+    );
     bench.now += Duration::from_millis(settings().queue_timeout_ms);
     let timer = bench.update(|state, now| state.check_timeouts(calls[1], now));
     assert!(matches!(timer, Timer::WaitUntil(_)));

@@ -100,34 +100,50 @@ fn when_a_worker_dies_unsent_calls_move_and_others_fail() {
 }
 
 #[test]
-fn a_tainted_worker_gets_calls_only_if_there_is_no_other() {
-    let mut bench = Bench::new(2, 1, 8);
+fn a_tainted_worker_gets_calls_only_if_no_other_has_a_free_slot() {
+    let mut bench = Bench::new(2, 2, 8);
     bench.state.worker_mut(1).unwrap().tainted_until = Some(bench.now + Duration::from_secs(60));
-    let (first, _a) = bench.call();
-    let (second, _b) = bench.call();
-    assert_eq!(bench.next_calls(2), Some(vec![first]));
-    assert_eq!((bench.next_calls(1), bench.state.queued()), (None, 1));
-    bench.remove_worker(2, true);
-    assert_eq!(
-        bench.next_calls(1),
-        Some(vec![first]),
-        "there is no other worker"
-    );
-    bench.now += Duration::from_secs(60);
-    bench.add_worker(3, 1, 8);
-    assert_eq!(bench.next_calls(3), Some(vec![second]));
+    let calls = [bench.call(), bench.call(), bench.call()];
+    assert_eq!(bench.next_calls(2), Some(vec![calls[0].0, calls[1].0]));
+    assert_eq!(bench.next_calls(1), Some(vec![calls[2].0]));
 }
 
 #[test]
-fn waiting_calls_go_to_a_worker_whose_taint_has_ended() {
-    let mut bench = Bench::new(2, 1, 8);
-    bench.state.worker_mut(1).unwrap().tainted_until = Some(bench.now + Duration::from_secs(60));
-    let (first, _a) = bench.call();
-    let (second, _b) = bench.call();
-    assert_eq!(bench.next_calls(2), Some(vec![first]));
-    bench.now += Duration::from_secs(60);
-    bench.update(|state, now| state.dispatch_waiting(now));
-    assert_eq!(bench.next_calls(1), Some(vec![second]));
+fn a_fleets_worker_gains_slots_and_reports_calls_of_its_earlier_stream() {
+    let mut bench = Bench::of_kind(PoolKind::Fleet);
+    bench.add_worker(1, 1, 8);
+    let [(first, _a), (second, _b)] = [bench.call(), bench.call()];
+    assert_eq!(bench.next_calls(1), Some(vec![first]));
+    let mut beat = worker_proto::Heartbeat {
+        slots: 3,
+        is_stuck: true,
+        ..Default::default()
+    };
+    bench.beat(1, beat.clone());
+    assert_eq!((bench.state.queued(), bench.state.free(bench.now)), (0, 1));
+    let connection = bench.state.workers[0].connection.clone();
+    assert!(
+        !connection.drain_request.initialized(),
+        "it serves until its earlier call has ended"
+    );
+    bench.send_result(1, first, 10, None);
+    assert!(connection.drain_request.initialized());
+    assert!(bench.state.workers[0].running.contains_key(&second));
+
+    bench.change_settings(|settings| settings.recycle_rss_bytes = 100);
+    bench.add_worker(2, 1, 8);
+    let _running = [bench.call(), bench.call()];
+    (beat.is_stuck, beat.rss_bytes) = (false, 50);
+    bench.beat(2, beat.clone());
+    beat.rss_bytes = 150;
+    bench.beat(2, beat);
+    assert!(
+        bench.state.workers[1]
+            .connection
+            .drain_request
+            .initialized(),
+        "memory can't wait"
+    );
 }
 
 #[test]
@@ -139,7 +155,7 @@ fn a_worker_that_reconnects_keeps_its_calls() {
     let (unsent, _unsent_answer) = bench.call();
     let old = bench.state.worker_mut(1).unwrap().connection.clone();
     bench.update(|state, now| state.suspend_worker(&old, now));
-    assert_eq!((bench.state.free(), bench.state.queued()), (0, 1));
+    assert_eq!((bench.state.free(bench.now), bench.state.queued()), (0, 1));
     let reconnected = Arc::new(Connection::new(1, Arc::default()));
     assert!(bench.update(|state, now| state.resume_worker(&reconnected, &[kept], now)));
     assert!(lost_answer.try_recv().unwrap().unwrap_err().maybe_done());

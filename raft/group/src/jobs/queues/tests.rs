@@ -1,4 +1,4 @@
-//! Generated cases of pools that skip the jobs they cannot run, as in a fleet with several versions.
+//! Generated cases of pools that can't run some jobs, as in a fleet with several versions.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -8,7 +8,10 @@ use snakepit_machine::{
 };
 use snakepit_storage::{ApplyEntry, EntryId, EntryPayload, MemoryStateStore};
 
+use snakepit_proto::peer::DeclinedJob;
+
 use super::*;
+use crate::store::job_index::open_job;
 
 const SESSION: &str = "s";
 const TOOLS: [&str; 2] = ["a", "b"];
@@ -89,7 +92,7 @@ fn request(node_id: u64, random: &mut StdRng) -> FindJobsRequest {
 }
 
 #[test]
-fn every_job_reaches_the_only_pool_that_can_run_it() {
+fn every_job_reaches_the_only_pool_that_can_run_it_past_old_nodes() {
     for seed in 0..500 {
         let mut random = StdRng::seed_from_u64(seed);
         let nodes = random.random_range(2..=5);
@@ -108,13 +111,13 @@ fn every_job_reaches_the_only_pool_that_can_run_it() {
         }
 
         let (mut queues, mut now) = (Queues::default(), Instant::now());
-        let longest = RESERVATION + Duration::from_millis(RESERVATION_JITTER_MS);
+        let longest = RESERVATION + Duration::from_millis(crate::jobs::old_nodes::JITTER_MS);
         // Twice around, because reservations can still expire together by chance.
         let deadline = now + longest * 2 * u32::try_from(nodes).unwrap();
         while !needs.is_empty() {
             assert!(now < deadline, "seed {seed}: {needs:?} never arrived");
             queues.update(index.take_queue_changes(true), now);
-            requests.sort_by_cached_key(|request| queues.order_of(request));
+            requests.sort_by_cached_key(|request| queues.order_of(request, &index));
             let mut is_idle = true;
             for request in &requests {
                 for job in queues.choose(&store, &index, request, now, NOW_MS).unwrap() {
@@ -130,5 +133,62 @@ fn every_job_reaches_the_only_pool_that_can_run_it() {
                 now = queues.next_release().unwrap();
             }
         }
+    }
+}
+
+/// Without any time passing, and although the pools ask in any order, and decide only later.
+#[test]
+fn every_declined_job_reaches_the_pool_that_can_run_it_and_visits_none_twice() {
+    for seed in 0..300 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let nodes = random.random_range(2..=5);
+        let mut requests: Vec<_> = (1..=nodes).map(|id| request(id, &mut random)).collect();
+        let views = random.random_range(1..=3);
+        for request in &mut requests {
+            let view = random.random_range(0..views);
+            request.reports_declines = true;
+            request.tools.iter_mut().for_each(|tool| tool.view = view);
+        }
+        let store = store_with_session();
+        let index = JobIndex::follow(&store).unwrap();
+        let (mut queues, now) = (Queues::default(), Instant::now());
+        // The node and the view that each open job needs, and the suggestions that await a decision.
+        let (mut needs, mut pending, mut visits) = (BTreeMap::new(), Vec::new(), Vec::new());
+        for step in 0..2_000 {
+            queues.update(index.take_queue_changes(true), now);
+            let pool = &requests[random.random_range(0..requests.len())];
+            if step < 100 && random.random_bool(0.3) {
+                let tool = &pool.tools[random.random_range(0..pool.tools.len())];
+                apply(&store, submit(&step.to_string(), &tool.name));
+                needs.insert(step.to_string(), (pool.node_id, tool.view));
+            }
+            if pending.is_empty() || random.random_bool(0.4) {
+                let jobs = queues.choose(&store, &index, pool, now, NOW_MS).unwrap();
+                pending.extend(jobs.into_iter().map(|job| (pool, job.name)));
+                continue;
+            }
+            let (pool, name) = pending.swap_remove(random.random_range(0..pending.len()));
+            let (visit, view) = ((pool.node_id, name.clone()), pool.tools[0].view);
+            assert!(!visits.contains(&visit), "seed {seed}: {visit:?} again");
+            visits.push(visit);
+            if needs[&name].0 == pool.node_id {
+                needs.remove(&name);
+                apply(&store, cancel(name));
+                continue;
+            }
+            let row = open_job(&store, SESSION, &name).unwrap().unwrap();
+            queues.decline(&mut FindJobsRequest {
+                declined: Some(DeclinedJob {
+                    tool: row.tool.clone(),
+                    order: row.order,
+                    session_id: SESSION.into(),
+                    unsuited_view: (needs[&name].1 != view).then_some(view),
+                    name,
+                    ..DeclinedJob::default()
+                }),
+                ..pool.clone()
+            });
+        }
+        assert!(needs.is_empty(), "seed {seed}: {needs:?} never arrived");
     }
 }

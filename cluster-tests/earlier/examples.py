@@ -24,6 +24,7 @@ EXAMPLES = {
     "format-6": 64,
     "format-7": 66,
     "format-8": 75,
+    "format-9": 64,
 }
 # Parts of an example's name that are different in each run.
 CHANGING = {

@@ -148,6 +148,17 @@ fn killed_nodes_of_format_8_open() {
     opens("format-8", "cluster", &[]);
 }
 
+/// This also serves the fleet again, and starts a node whose Raft log has lost its WAL.
+#[test]
+fn a_stopped_node_of_format_9_opens() {
+    opens("format-9", "stopped", &[]);
+}
+
+#[test]
+fn killed_nodes_of_format_9_open() {
+    opens("format-9", "cluster", &[]);
+}
+
 /// Unpack a recorded cluster.
 fn unpack(format: &str, name: &str, folder: &Path) {
     let archive = earlier().join(format).join(format!("{name}.tar.xz"));
@@ -314,4 +325,9 @@ fn documented_examples_of_format_7_work() {
 #[test]
 fn documented_examples_of_format_8_work() {
     examples_work("format-8");
+}
+
+#[test]
+fn documented_examples_of_format_9_work() {
+    examples_work("format-9");
 }

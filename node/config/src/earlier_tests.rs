@@ -24,7 +24,7 @@ fn load_text(text: &str) -> Settings {
 /// The folders with recorded settings from earlier releases.
 fn releases() -> Vec<PathBuf> {
     let earlier = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-tests/earlier");
-    let releases = (0..=8).map(|number| Path::new(earlier).join(format!("format-{number}")));
+    let releases = (0..=9).map(|number| Path::new(earlier).join(format!("format-{number}")));
     releases.collect()
 }
 

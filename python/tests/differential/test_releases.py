@@ -36,6 +36,7 @@ RELEASES = {
     "0.6.0": ("07025ba7", ["call", "job", "step", "wait", "workflow"]),
     "0.7.0": ("3cf75694", ["call", "job", "step", "wait", "workflow"]),
     "0.8.0": ("8c924b53", ["call", "job", "step", "wait", "workflow"]),
+    "0.9.0": ("913a022b", ["call", "job", "step", "wait", "workflow"]),
     TODAY: ("", ["call", "job", "step", "wait", "workflow"]),
 }
 ARGUMENTS = {"typed_arguments": {"line": {"size": "s", "price": "1"}, "day": "2030-01-02", "pair": [1, 2]}}
@@ -178,7 +179,7 @@ def test_every_difference_has_a_reason(nodes: Nodes, deploy: Callable[[str], str
     assert {program: outcome(nodes, release, program) for program in expected} == expected
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"])
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
 def test_stored_steps_are_replayed_after_an_upgrade(
     nodes: Nodes, deploy: Callable[[str], str], release: str
 ) -> None:

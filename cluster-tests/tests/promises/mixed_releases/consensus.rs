@@ -14,7 +14,7 @@ async fn start(nodes: u64, old: &[u64]) -> Cluster {
     let spec = Spec::nodes(nodes)
         .quick_elections()
         // The previous release's highest version, so that a node can still be downgraded.
-        .set("raft.machine_version_max", 15)
+        .set("raft.machine_version_max", 16)
         .set("raft.election_timeout_min_ms", 500_000)
         .set("raft.election_timeout_max_ms", 600_000);
     let mut cluster = Cluster::prepare(spec);
@@ -135,7 +135,7 @@ async fn two_releases_replace_a_killed_leader_together() {
     }
 }
 
-/// The previous release doesn't advance the mark of the last synced write, and must open the flushed log.
+/// Each release must accept the other's mark of the last synced write, after a stop and after a kill.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_downgrade_and_a_new_upgrade_cause_no_refusal() {
     let mut cluster = start(1, &[]).await;

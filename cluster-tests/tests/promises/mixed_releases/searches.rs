@@ -1,4 +1,4 @@
-//! Today's commands search through a node that doesn't know their filters.
+//! Today's commands search through a node of the previous release.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::{Release, install};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a build of the previous release: run `scripts/test mixed_releases`"]
-async fn filters_that_an_old_node_ignores_still_apply() {
+async fn filters_apply_through_an_old_node() {
     let mut cluster = Cluster::prepare(Spec::nodes(1).workers(1).adapter("busy"));
     install(&mut cluster, 1, &Release::previous());
     cluster.restart(&[1]).await;

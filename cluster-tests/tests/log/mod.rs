@@ -5,6 +5,7 @@ mod archive;
 mod evidence;
 mod idle;
 mod journal;
+mod lagging;
 mod recorded_calls;
 mod recorded_reads;
 mod replay;

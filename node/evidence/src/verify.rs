@@ -5,7 +5,7 @@
 mod digests;
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, ready};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use snakepit_bucket::{is_backup, open_backup};
-use snakepit_client::{Client, ClientError, EventQuery, Moment, is_member};
+use snakepit_client::{Client, ClientError, Consistency, EventQuery, Moment, is_member};
 use snakepit_proto::hex;
 use snakepit_report::format::{short_hash, without_byte_order_mark};
 use snakepit_report::notes::Progress;
@@ -21,6 +21,7 @@ use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::base::{Base, Claims};
 use snakepit_storage::replay::{Replayed, VerifiedHead, continue_in_threads};
 use snakepit_storage::restore::StoppedNodes;
+use snakepit_storage::tree::empty_root;
 use snakepit_storage::{Replay, ReplayError, ReplayedRows, RowsDigest, StoredEvent, loss};
 use tokio::runtime::Handle;
 
@@ -33,6 +34,8 @@ use crate::source::{Events, LogSource, for_replay};
 
 /// Time within which a node must respond to a first short request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time within which a node must get the latest writes. After that, it is verified as far as it is.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of events in a batch for the replay.
 const BATCH_EVENTS: usize = 256;
 
@@ -70,8 +73,12 @@ pub struct NodeLog {
     claims: Claims,
     /// Position of that base; 0 if all events are replayed.
     pub base: u64,
-    /// Hash of the last event that all nodes have.
-    common_hash: Option<[u8; 32]>,
+    /// The index of the last log entry that a running node has applied.
+    applied_index: u64,
+    /// A log index that covers all writes that were acknowledged before the node was asked, if it got one from the leader.
+    confirmed_index: Option<u64>,
+    /// Its chain's hashes at the last events of all nodes, as far as the replay got.
+    hashes: BTreeMap<u64, [u8; 32]>,
     /// How the node or its cluster has lost writes. Its events are verified anyway.
     loss: Option<Error>,
     /// The first problem found. It has the kind `Unavailable` if the node did not respond.
@@ -109,7 +116,7 @@ fn verifying_key(argument: &str) -> Result<VerifyingKey> {
 
 /// Running nodes: those of the client if the user has named them, or else all members. Each node is in the
 /// result once, although several endpoints may lead to it. A tunnel or a proxy stands for all members, because the user
-/// cannot name those behind it.
+/// cannot name those behind it. Each node's state includes all writes that were acknowledged before, or else a note warns.
 pub async fn running_nodes(
     client: &Client,
     are_named: bool,
@@ -170,25 +177,59 @@ pub async fn running_nodes(
             "verifying only {verified} of {count} nodes, because --endpoints does not list the others"
         );
     }
+    warn_uncovered(&nodes, notes);
     Ok(nodes)
+}
+
+/// Say which acknowledged writes the verification may miss.
+fn warn_uncovered(nodes: &[NodeLog], notes: Notes) {
+    let Some(acknowledged) = nodes.iter().filter_map(|node| node.confirmed_index).min() else {
+        tell!(
+            notes,
+            "warning: no leader has confirmed that these nodes have all acknowledged writes; any that they lack are not verified"
+        );
+        return;
+    };
+    let last = nodes.iter().map(|node| node.state.position).max();
+    let last = last.unwrap_or(0);
+    for node in nodes.iter().filter(|node| node.fault.is_none()) {
+        let (name, position) = (&node.name, node.state.position);
+        if node.applied_index < acknowledged && position < last {
+            tell!(
+                notes,
+                "warning: node {name} is behind, so only {position} of {last} events are verified on it"
+            );
+        }
+    }
 }
 
 async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
     // Computing the digest takes long. The short status request finds out quickly whether the node is reachable.
     let status = client.with_timeout_at_most(PROBE_TIMEOUT).status().await?;
+    // After a linearizable read, the node has applied every acknowledged write.
+    let reader = client.with_timeout_at_most(CATCH_UP_TIMEOUT);
+    let reader = reader.with_consistency(Consistency::Linearizable);
+    let confirmed_index = source::last_index(&reader).await.ok();
     let digest = client.digest(at_least_index).await?;
     let position = digest.position;
+    let root = match position {
+        // The size 0 would ask for all events, including those since the digest.
+        0 => empty_root().to_vec(),
+        size => client.checkpoint(size).await?.root.to_vec(),
+    };
     Ok(NodeLog {
         id: digest.node_id,
         name: format!("{} ({})", digest.node_id, client.endpoint()),
         state: NodeState {
             position,
             chain_head: digest.chain_head.to_vec(),
-            root: client.checkpoint(position).await?.root.to_vec(),
+            root,
             rows_digest: digest.rows_digest.to_vec(),
             rows: digest.rows,
         },
         source: Some(LogSource::Cluster(client)),
+        applied_index: digest.applied_index,
+        confirmed_index,
         loss: status.diverged_nodes.first().copied().map(diverged_node),
         ..Default::default()
     })
@@ -274,8 +315,8 @@ pub async fn verify_all(
     notes: Notes,
 ) {
     let with_events = nodes.iter().filter(|node| node.fault.is_none());
-    let common = with_events.map(|node| node.state.position).min();
-    let common = common.unwrap_or(0);
+    let ends: Vec<_> = with_events.map(|node| node.state.position).collect();
+    let common = ends.iter().copied().min().unwrap_or(0);
     let mut unknown_fields = Vec::new();
     // The replay must pass the positions at which hashes are compared.
     let start_max = checkpoint.map_or(common, |checkpoint| checkpoint.size.min(common));
@@ -296,14 +337,14 @@ pub async fn verify_all(
             }
         }
         if let Some(events) = node.events.take() {
-            match verify(node, events, common, checkpoint, &mut digests).await {
+            match verify(node, events, &ends, checkpoint, &mut digests).await {
                 Ok(unknown) => unknown_fields.extend(unknown.map(|unknown| (index, unknown))),
                 Err(fault) => node.fault = Some(fault),
             }
         }
         node.fault = node.fault.take().or(files.err()).or(node.loss.take());
     }
-    compare(nodes, common);
+    compare(nodes);
     // This comes last, so that a forged field cannot hide the proof of its forgery.
     for (index, unknown) in unknown_fields {
         let node = &mut nodes[index];
@@ -361,16 +402,16 @@ async fn begin(
     Ok(())
 }
 
-/// Replay a node's events, and compare the result with its state. All nodes have the events up to `common`. Returns the
+/// Replay a node's events, and compare the result with its state. `ends` has the last positions of all nodes. Returns the
 /// first unknown field, if there is one. Then the rows were not compared.
 async fn verify(
     node: &mut NodeLog,
     events: Events,
-    common: u64,
+    ends: &[u64],
     checkpoint: Option<&Checkpoint>,
     digests: &mut Digests,
 ) -> Result<Option<String>> {
-    let mut positions = vec![common];
+    let mut positions = ends.to_vec();
     if let Some(checkpoint) = checkpoint {
         let (size, position) = (checkpoint.size, node.state.position);
         if size > position {
@@ -413,7 +454,8 @@ async fn verify(
         let mut heads = replayed.checked.iter();
         heads.find(|head| head.position == position)
     };
-    node.common_hash = head_at(common).map(|head| head.chain_head);
+    let heads = ends.iter().filter_map(|end| head_at(*end));
+    node.hashes = heads.map(|head| (head.position, head.chain_head)).collect();
     if let Some(checkpoint) = checkpoint
         && let Some(head) = head_at(checkpoint.size)
         && head.root != checkpoint.root
@@ -545,19 +587,24 @@ fn compare_rows(digest: RowsDigest, state: &NodeState) -> Result {
     Ok(())
 }
 
-/// Check that all nodes have the same history up to event `common`. Its hash covers all events before it.
-fn compare(nodes: &mut [NodeLog], common: u64) {
-    let first = nodes
-        .iter()
-        .find_map(|node| Some((node.name.clone(), node.common_hash?)));
-    let Some((reference, expected)) = first else {
-        return;
-    };
+/// Check that any two nodes have the same history as far as both have it. An event's hash covers all events before it.
+fn compare(nodes: &mut [NodeLog]) {
+    // The hash at each position, and the first node that has it.
+    let mut agreed: BTreeMap<u64, ([u8; 32], String)> = BTreeMap::new();
     for node in nodes {
-        if node.common_hash.is_some_and(|hash| hash != expected) {
-            node.fault.get_or_insert_with(|| {
-                failed!("its history up to event {common} differs from that of {reference}")
-            });
+        let difference = node.hashes.iter().find_map(|(position, hash)| {
+            let (_, reference) = agreed.get(position).filter(|(other, _)| other != hash)?;
+            Some(failed!(
+                "its history up to event {position} differs from that of {reference}"
+            ))
+        });
+        if let Some(difference) = difference {
+            node.fault.get_or_insert(difference);
+            continue;
+        }
+        for (position, hash) in &node.hashes {
+            let first = agreed.entry(*position);
+            first.or_insert_with(|| (*hash, node.name.clone()));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Checks a running cluster: its members, its leader, its clocks, its log and its workers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt as _;
 use snakepit_client::{Client, EventQuery, StatusResponse};
@@ -270,41 +270,67 @@ fn clocks(checks: &mut Checks, live: &[&StatusResponse]) {
     );
 }
 
-/// Compare the hashes of the event log at the last position that all nodes have.
+/// Compare each node's last hash with the logs of all nodes that have this event.
 async fn chain(checks: &mut Checks, client: &Client, nodes: &[NodeStatus]) {
     let name = "chain heads";
-    let nodes = || nodes.iter().filter(|node| !node.is_outside());
-    let live = nodes().filter_map(|node| node.status.as_ref());
-    let Some(slowest) = live.min_by_key(|status| status.position) else {
-        return;
+    let live = nodes.iter().filter(|node| !node.is_outside());
+    let live: Vec<_> = live
+        .filter_map(|node| Some((node, node.status.as_ref()?)))
+        .collect();
+    let mut ends = Vec::from_iter(live.iter().map(|(_, status)| *status));
+    ends.sort_by_key(|status| status.position);
+    ends.dedup_by_key(|status| status.position);
+    let head_of = |end: &StatusResponse| {
+        format!(
+            "{} at position {}",
+            short_hash(&end.chain_head),
+            end.position
+        )
     };
-    let (position, head) = (slowest.position, &slowest.chain_head);
-    if position == 0 {
-        return checks.ok(name, "there are no events yet");
-    }
-    let (mut different, mut errors) = (Vec::new(), Vec::new());
-    for node in nodes().filter(|node| node.status.is_some()) {
-        match hash_at(client, node, position).await {
-            Ok(hash) if hash == *head => {}
-            Ok(_) => different.push(node.id.to_string()),
-            Err(error) => errors.push(format!("node {}: {}", node.id, error.message)),
+    let mut errors = BTreeMap::new();
+    for end in ends.iter().filter(|end| end.position > 0) {
+        let mut different = Vec::new();
+        for (node, _) in live.iter().filter(|(_, it)| it.position >= end.position) {
+            if errors.contains_key(&node.id) {
+                continue;
+            }
+            match hash_at(client, node, end.position).await {
+                Ok(hash) if hash == end.chain_head => {}
+                Ok(_) => different.push(node.id.to_string()),
+                Err(error) => {
+                    errors.insert(node.id, format!("node {}: {}", node.id, error.message));
+                }
+            }
+        }
+        if !different.is_empty() {
+            let found = format!(
+                "node {} has {}, but these nodes have a different hash: {}",
+                end.node_id,
+                head_of(end),
+                different.join(", ")
+            );
+            let remedy = "stop all writes, and find the faulty node with `snakepit log verify`";
+            return checks.fail(name, found, remedy);
         }
     }
-    let hash = format!("{} at position {position}", short_hash(head));
-    if !different.is_empty() {
-        let found = format!(
-            "node {} has {hash}, but these nodes have a different hash: {}",
-            slowest.node_id,
-            different.join(", ")
-        );
-        let remedy = "stop all writes, and find the faulty node with `snakepit log verify`";
-        checks.fail(name, found, remedy);
-    } else if errors.is_empty() {
-        checks.ok(name, format!("all nodes have {hash}"));
-    } else {
+    if !errors.is_empty() {
         let remedy = "run the check again when all nodes are up";
-        checks.warn(name, errors.join(", "), remedy);
+        return checks.warn(
+            name,
+            Vec::from_iter(errors.into_values()).join(", "),
+            remedy,
+        );
     }
+    let found = match ends[..] {
+        [] => return,
+        [end, ..] if end.position > 0 => format!("all nodes have {}", head_of(end)),
+        [_] => "there are no events yet".to_owned(),
+        [end, ..] => format!(
+            "node {} has no events yet, and the others agree",
+            end.node_id
+        ),
+    };
+    checks.ok(name, found);
 }
 
 /// Check that all nodes sign checkpoints, and with the same key.

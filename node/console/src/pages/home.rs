@@ -1,6 +1,6 @@
 //! The cluster: the jobs that need attention, its nodes and pools, its last hour, its schedules and its sessions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use snakepit_client::{Client, ClientError, EventQuery, Session, SessionQuery, StatusResponse};
@@ -95,17 +95,23 @@ async fn facts(status: &StatusResponse, nodes: &BTreeMap<u64, Node>) -> Vec<Bloc
     notes.chain([Block::Facts(facts)]).collect()
 }
 
-/// Whether all nodes have the same events, as far as all have them. `None` if the user may not know.
+/// Whether any two nodes have the same events, as far as both have them. `None` if the user may not know.
 async fn agreement(nodes: &BTreeMap<u64, Node>) -> Option<Text> {
-    let positions = nodes.values().map(|node| node.status.position);
-    let size = positions.min().filter(|size| *size > 0)?;
-    let heads = nodes.values().map(|node| node.client.checkpoint(size));
-    let heads = try_join_all(heads).await.ok()?;
-    Some(match heads.iter().all(|head| head.root == heads[0].root) {
-        true if heads.iter().any(|head| head.note.is_empty()) => Text::plain("equal"),
-        true => Text::plain("equal and signed"),
-        false => Text::bad("different: run snakepit log verify"),
-    })
+    let sizes = BTreeSet::from_iter(nodes.values().map(|node| node.status.position));
+    let mut verdict = None;
+    for size in sizes.into_iter().filter(|size| *size > 0) {
+        let holders = nodes.values().filter(|node| node.status.position >= size);
+        let heads = holders.map(|node| node.client.checkpoint(size));
+        let heads = try_join_all(heads).await.ok()?;
+        if heads.iter().any(|head| head.root != heads[0].root) {
+            return Some(Text::bad("different: run snakepit log verify"));
+        }
+        verdict.get_or_insert(match heads.iter().any(|head| head.note.is_empty()) {
+            true => "equal",
+            false => "equal and signed",
+        });
+    }
+    verdict.map(Text::plain)
 }
 
 /// The sessions with the newest events. The list of all sessions is sorted by id.

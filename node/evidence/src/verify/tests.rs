@@ -60,7 +60,7 @@ async fn verified(events: &[StoredEvent], state: &NodeState) -> (NodeLog, String
     };
     let events: Vec<_> = events.iter().cloned().map(Ok).collect();
     let events = Box::pin(futures_util::stream::iter(events));
-    let result = verify(&mut node, events, 1, None, &mut Digests::default()).await;
+    let result = verify(&mut node, events, &[1], None, &mut Digests::default()).await;
     let fault = result.err().map(|error| error.message);
     (node, fault.unwrap_or_default())
 }
@@ -70,7 +70,7 @@ async fn correct_logs_pass() {
     let (events, state) = log();
     let (node, fault) = verified(&events, &state).await;
     assert_eq!(fault, "");
-    assert_eq!(node.common_hash.unwrap()[..], events[0].hash[..]);
+    assert_eq!(node.hashes[&1][..], events[0].hash[..]);
 }
 
 #[tokio::test]
@@ -191,7 +191,7 @@ async fn a_replay_leaves_the_digest_for_a_node_that_is_behind() {
     };
     let events = Box::pin(futures_util::stream::iter(events).map(Ok));
     let mut digests = Digests::at([1, 2]);
-    verify(&mut node, events, 1, None, &mut digests)
+    verify(&mut node, events, &[1], None, &mut digests)
         .await
         .unwrap();
     assert_eq!(
@@ -201,15 +201,31 @@ async fn a_replay_leaves_the_digest_for_a_node_that_is_behind() {
     assert_eq!(digests.get((0, [1; 32]), &behind.chain_head()), None);
 }
 
+#[tokio::test]
+async fn a_node_that_is_behind_hides_no_difference_between_the_others() {
+    let empty = Replay::new();
+    let behind = NodeState {
+        chain_head: empty.chain_head().to_vec(),
+        root: empty_root().to_vec(),
+        rows_digest: empty.rows_digest().unwrap().hash.to_vec(),
+        ..Default::default()
+    };
+    // Its events can't be replayed, so only the comparison with another node shows a fault.
+    let other = node_beginning_with(&[8, 1, 0xfa, 0x3f, 0]);
+    let found = verdicts(&[(Vec::new(), behind), log(), other], None).await;
+    assert_eq!([&found[0].1, &found[1].1], ["", ""]);
+    assert!(found[2].1.contains("up to event 2 differs"), "{found:?}");
+}
+
 #[test]
 fn a_node_with_a_different_history_is_reported() {
     let node = |name: &str, hash: u8| NodeLog {
         name: name.into(),
-        common_hash: Some([hash; 32]),
+        hashes: [(9, [hash; 32])].into(),
         ..Default::default()
     };
     let mut nodes = [node("a", 1), node("b", 1), node("c", 2), NodeLog::default()];
-    compare(&mut nodes, 9);
+    compare(&mut nodes);
     let faults = nodes.map(|node| node.fault.map(|fault| fault.message));
     let fault = "its history up to event 9 differs from that of a".to_owned();
     assert_eq!(faults, [None, None, Some(fault), None]);

@@ -39,6 +39,18 @@ async fn ping(cluster: &Cluster, id: u64, token: &str) -> Result<(), Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_warns_about_the_tokens_that_it_replaces() {
+    let cluster = Cluster::start(Spec::nodes(1).encrypted()).await;
+    cluster.token("add shop --role worker --for never");
+    let (renewed, notes) = cluster.succeed(&["user", "renew", "shop"]);
+    assert_ne!(renewed["expires_ms"], 0);
+    assert!(notes.contains("user renew shop --for never"), "{notes}");
+    let (renewed, notes) = cluster.succeed(&["user", "renew", "shop", "--for", "never"]);
+    assert_eq!(renewed["expires_ms"], 0);
+    assert!(notes.contains("also revoked"), "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_removed_user_loses_all_requests_and_streams() {
     let cluster = Cluster::start(Spec::nodes(3).workers(1).encrypted()).await;
     let client = cluster.client();

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use jiff::Timestamp;
 use serde_json::json;
 use snakepit_admin::tokens::new_access;
 use snakepit_client::{ClientError, Job, JobQuery, JobState, PutUserRequest, User};
@@ -112,13 +113,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             print_connection_string(context, request, &lifetime).await
         }
         Verb::Ls => context.table(COLUMNS, &context.client()?.list_users().await?.users),
-        Verb::Renew { name, lifetime } => {
-            let request = PutUserRequest {
-                name,
-                ..Default::default()
-            };
-            print_connection_string(context, request, &lifetime).await
-        }
+        Verb::Renew { name, lifetime } => renew(context, name, &lifetime).await,
         Verb::Set { name, rights } => {
             if rights.roles.is_empty() && rights.sessions.is_empty() {
                 return Err(
@@ -137,6 +132,38 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         }
         Verb::Rm { names } => remove(context, &names).await,
     }
+}
+
+async fn renew(context: &Context, name: String, lifetime: &Lifetime) -> Result {
+    let users = context.client()?.list_users().await?.users;
+    let user = users.into_iter().find(|user| user.name == name);
+    let request = PutUserRequest {
+        name,
+        ..Default::default()
+    };
+    print_connection_string(context, request, lifetime).await?;
+    let now_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
+    for warning in renewal_warnings(&user.unwrap_or_default(), lifetime, now_ms) {
+        note!("warning: {warning}");
+    }
+    Ok(())
+}
+
+/// The surprising effects of a renewal on a user with these tokens.
+fn renewal_warnings(user: &User, lifetime: &Lifetime, now_ms: u64) -> Vec<String> {
+    let (name, mut warnings) = (&user.name, Vec::new());
+    if user.tokens_expire_ms.first() == Some(&0) && lifetime.ms > 0 {
+        // Renewing again at once would revoke the token that is in use.
+        warnings.push(format!(
+            "the new token expires, unlike the previous one; for one that doesn't, first switch to this token, and then run `snakepit user renew {name} --for never`"
+        ));
+    }
+    if user.tokens_expire_ms.get(1).is_some_and(|ms| *ms > now_ms) {
+        warnings.push(
+            "this renewal has also revoked the token before the previous one, which was still valid; clients and workers that use it are cut off, and their running jobs are interrupted".to_owned(),
+        );
+    }
+    warnings
 }
 
 async fn remove(context: &Context, names: &[String]) -> Result {
@@ -303,6 +330,29 @@ mod tests {
             let request = rights.or_those_of(user).request("ann".into());
             let changed = (request.roles.join(" "), request.sessions.join(" "));
             assert_eq!(changed, (expected.0.to_owned(), expected.1.to_owned()));
+        }
+    }
+
+    #[test]
+    fn a_renewal_warns_if_it_shortens_or_revokes_a_token() {
+        let (shortens, revokes) = ("--for never", "also revoked");
+        for (tokens, ms, expected) in [
+            (&[0][..], 0, &[][..]),
+            (&[0], 5, &[shortens]),
+            (&[200], 5, &[]),
+            (&[0, 100], 0, &[]),
+            (&[200, 101], 5, &[revokes]),
+            (&[0, 101], 5, &[shortens, revokes]),
+        ] {
+            let user = User {
+                tokens_expire_ms: tokens.to_vec(),
+                ..User::default()
+            };
+            let warnings = renewal_warnings(&user, &Lifetime { ms }, 100);
+            assert_eq!(warnings.len(), expected.len(), "{tokens:?}: {warnings:?}");
+            for (warning, part) in warnings.iter().zip(expected) {
+                assert!(warning.contains(part), "{tokens:?}: {warning}");
+            }
         }
     }
 

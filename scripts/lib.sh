@@ -61,3 +61,4 @@ references() {
 . scripts/lib/tools.sh
 . scripts/lib/python.sh
 . scripts/lib/previous.sh
+. scripts/lib/dependencies.sh

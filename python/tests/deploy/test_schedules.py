@@ -19,6 +19,7 @@ from snakepit._local import _ports
 from tests.deploy.open_jobs import project
 from tests.deploy.projects import Deployer, fails, read_until, succeeds
 from tests.deploy.test_deploy import running
+from tests.support.clock import Clock
 from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
@@ -85,8 +86,15 @@ def deployer(tmp_path: Path) -> Deployer:
     return Deployer(tmp_path)
 
 
+@pytest.fixture
+def clock(deployer: Deployer) -> Clock:
+    clock = Clock(deployer.folder)
+    deployer.node_environment |= clock.environment
+    return clock
+
+
 def test_a_failed_payroll_resumes_after_a_rename_and_a_copy_fires_nothing(
-    deployer: Deployer, tmp_path: Path
+    deployer: Deployer, clock: Clock, tmp_path: Path
 ) -> None:
     def paid(job_id: str) -> list[str]:
         lines = (tmp_path / "holds/effects").read_text().splitlines()
@@ -96,11 +104,13 @@ def test_a_failed_payroll_resumes_after_a_rename_and_a_copy_fires_nothing(
     rejection.touch()
     with running(deployer, 3) as cluster, cluster.connect(timeout_s=WAIT_S) as client:
         deployer.deploy(release(payroll=("run_payroll", EVERY_MINUTE)))
+        wait_until(lambda: shown(deployer)["payroll"]["state"] == "active")
         deployer.ask("backup", backup)
         cluster.kill(leader := cluster.leader())
         cluster.start(leader)
         session = client.session(SESSION)
-        wait_until(lambda: list(session.jobs(state="failed")), 60 + WAIT_S)
+        clock.skip_to_next_minute(cluster)
+        wait_until(lambda: list(session.jobs(state="failed")))
         session["payroll.paused"] = True
         wait_until(lambda: shown(deployer)["payroll"]["last_state"] == "failed")
         run = client.job(shown(deployer)["payroll"]["last_job"])
@@ -136,14 +146,14 @@ def test_a_failed_payroll_resumes_after_a_rename_and_a_copy_fires_nothing(
         # The backup has a run if a minute began during the deploy.
         client.cancel_jobs(state="open")
         restored = {job.id for job in session.jobs()}
-        wait_until(lambda: "is due, and runs as soon as jobs are resumed" in doctor(deployer), 60 + WAIT_S)
+        wait_until(lambda: "is due, and runs as soon as jobs are resumed" in doctor(deployer))
         assert {job.id for job in session.jobs()} == restored
         client.resume_jobs()
         wait_until(lambda: list(session.jobs(state="succeeded")))
 
 
 def test_runs_need_no_user_and_doctor_names_those_that_fail_or_delay(
-    deployer: Deployer, tmp_path: Path
+    deployer: Deployer, clock: Clock, tmp_path: Path
 ) -> None:
     key = str(tmp_path / "node.key")
     snakepit("cluster", "keygen", key)
@@ -168,7 +178,9 @@ def test_runs_need_no_user_and_doctor_names_those_that_fail_or_delay(
 
         deployer.endpoints = cluster.endpoints
         session = client.session(SESSION)
-        wait_until(lambda: len(list(session.jobs(tool="greet", state="succeeded"))) > 1, 120 + WAIT_S)
+        for runs in (1, 2):
+            clock.skip_to_next_minute(cluster)
+            wait_until(lambda n=runs: len(list(session.jobs(tool="greet", state="succeeded"))) >= n)
         [open_run] = session.jobs(tool="linger")
         assert f"is delayed by its run {open_run.id}" in doctor(deployer)
         wait_until(lambda: "schedule run_payroll of app has failed" in doctor(deployer))
@@ -245,7 +257,9 @@ def test_notes_explain_surprises_and_pass_a_strict_deploy(deployer: Deployer) ->
         assert explanation in doctor(deployer)
 
 
-def test_a_full_session_stops_only_a_new_schedule_and_a_rename_names_the_open_run(deployer: Deployer) -> None:
+def test_a_full_session_stops_only_a_new_schedule_and_a_rename_names_the_open_run(
+    deployer: Deployer, clock: Clock
+) -> None:
     deployer.node_environment["SNAKEPIT_LIMITS__VARIABLES_PER_SESSION_MAX"] = "5"
     with running(deployer, 1) as cluster, cluster.connect() as client:
         deployer.deploy(release(a=("linger", RARELY)))
@@ -256,7 +270,8 @@ def test_a_full_session_stops_only_a_new_schedule_and_a_rename_names_the_open_ru
         deployer.deploy(release(a=("linger", EVERY_MINUTE), new=("report", RARELY)))
         wait_until(lambda: "5 of 5 variables in the session of a pool's schedules" in doctor(deployer))
         assert "schedule new of app doesn't advance" in doctor(deployer)
-        wait_until(lambda: shown(deployer)["a"]["last_job"], 60 + WAIT_S)
+        clock.skip_to_next_minute(cluster)
+        wait_until(lambda: shown(deployer)["a"]["last_job"])
 
         run = shown(deployer)["a"]["last_job"]
         renamed = deployer.begin(release(b=("linger", RARELY)))

@@ -16,10 +16,11 @@ from cryptography import x509
 
 import snakepit
 from snakepit.integrations.pydantic_ai import ui_messages
-from tests.fleet.site import Site
+from tests.fleet.site import Site, running
 from tests.manual.examples import read
 from tests.support import debian, mcp_node
 from tests.support.authority import LOCALHOST, Authority
+from tests.support.clock import Clock
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
 
@@ -40,6 +41,17 @@ listen snakepit
 """
 [BY_REQUEST] = (block.text for block in read("docs/operations/remote.md", "HAProxy"))
 TUTORIAL = [block.text for block in read("docs/start/tutorial.md", language="python") if "ask(" in block.text]
+
+
+@pytest.fixture(scope="module")
+def clock(tmp_path_factory: pytest.TempPathFactory) -> Clock:
+    return Clock(tmp_path_factory.mktemp("clock"))
+
+
+@pytest.fixture(scope="module")
+def shared_site(tmp_path_factory: pytest.TempPathFactory, clock: Clock) -> Iterator[Site]:
+    with running(tmp_path_factory.mktemp("site"), **clock.environment) as site:
+        yield site
 
 
 @pytest.fixture(scope="module")
@@ -101,7 +113,7 @@ def test_tools_use_their_sessions(site: Site, string: str, kind: str) -> None:
         assert (session["total"], session["x"], session["counted"]) == (6, node, 4)
 
 
-def test_the_tutorial_and_a_schedule(site: Site, string: str) -> None:
+def test_the_tutorial_and_a_schedule(site: Site, string: str, clock: Clock) -> None:
     site.add_fleet('schedules.often={tool = "nightly", cron = "* * * * *"}')
     site.add_fleet(name="tutorial")
     site.start(site.project(), string)
@@ -113,7 +125,8 @@ def test_the_tutorial_and_a_schedule(site: Site, string: str) -> None:
     site.connect("staff-eve").job(job.id).answer(job.status().questions[0].id, True)
     assert (job.result(WAIT_S), session["paid"]) == ("shipped", 40)
     assert (worker.log.count("charging 40"), worker.log.count("Please ship")) == (1, 1)
-    wait_until(lambda: site.effects(name="nightly"), 60 + WAIT_S)
+    clock.skip_to_next_minute(site.cluster)
+    wait_until(lambda: site.effects(name="nightly"))
 
 
 async def history(site: Site, session_id: str) -> list[dict[str, Any]]:

@@ -14,6 +14,7 @@ from tests.deploy.projects import Deployer
 from tests.deploy.test_deploy import running as running_cluster
 from tests.deploy.test_schedules import EVERY_MINUTE, RARELY, SESSION, doctor, release
 from tests.support import debian
+from tests.support.clock import Clock
 from tests.support.machines import ROOT
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
@@ -254,14 +255,18 @@ def test_the_series_of_a_real_cluster_fire_the_alerts_about_schedules(check: Che
 
     deployer, failed = Deployer(tmp_path), (ENDED, 'tool="run_payroll"', 'outcome="failed"')
     (tmp_path / "holds/reject-ann").touch()
+    clock = Clock(tmp_path)
+    deployer.node_environment |= clock.environment
     with running_cluster(deployer, 3) as cluster, cluster.connect(timeout_s=WAIT_S) as client:
         deployer.deploy(release(payroll=("run_payroll", RARELY), stuck=("linger", RARELY)))
         wait_until(lambda: values(*failed) == [0, 0, 0] and values(OVERDUE) == [0, 0])
         before = scrape(deployer.endpoints)
         deployer.deploy(release(payroll=("run_payroll", EVERY_MINUTE), stuck=("linger", EVERY_MINUTE)))
-        wait_until(lambda: min(values(*failed)) > 0, 60 + WAIT_S)
+        clock.skip_to_next_minute(cluster)
+        wait_until(lambda: min(values(*failed)) > 0)
         client.session(SESSION)["payroll.paused"] = True
-        wait_until(lambda: any(values(OVERDUE, 'schedule="stuck"')), 120 + WAIT_S)
+        clock.skip_to_next_minute(cluster)
+        wait_until(lambda: any(values(OVERDUE, 'schedule="stuck"')))
         after = scrape(deployer.endpoints)
 
         # Only the waiting is extrapolated: what was late stays late for 20 minutes.

@@ -16,6 +16,7 @@ import pytest
 from tests.api.client import Api
 from tests.jobs.nodes import POOL, running
 from tests.manual.examples import read
+from tests.support.clock import Clock
 from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
@@ -189,14 +190,16 @@ def test_the_runbook_repeats_nothing_that_later_work_has_done(tmp_path, capfd):
 
     def wait_for_runs(state):
         expected = [(runs, "collect_invoices"), (runs, "charge_alone"), (cron, "charge_alone")]
-        wait_until(lambda: all(list(it.jobs(tool=tool, state=state)) for it, tool in expected), 60 + WAIT_S)
+        clock.skip_to_next_minute(nodes.cluster)
+        wait_until(lambda: all(list(it.jobs(tool=tool, state=state)) for it, tool in expected))
 
     code = "\n".join(block.text for block in read("docs/guides/recipes.md"))
     (tmp_path / "recipes.py").write_text(code + PROVIDER)
     recipes = SimpleNamespace(**runpy.run_path(str(tmp_path / "recipes.py")))
     (tmp_path / "effects").touch()
     (tmp_path / "down").touch()
-    with running(1, SimpleNamespace(__name__="recipes"), 3, cwd=str(tmp_path), schedules=SCHEDULES) as nodes:
+    adapter, clock = SimpleNamespace(__name__="recipes"), Clock(tmp_path)
+    with running(1, adapter, 3, clock.environment, cwd=str(tmp_path), schedules=SCHEDULES) as nodes:
         client = nodes.client
         runs, cron = client.session(f"schedules:{POOL}"), client.create_session("cron")
         cron.submit("delegate", job_name="delegate", cron="* * * * *")

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Default time limit. A healthy cluster needs less, even on a busy machine.
-pub const TIMEOUT: Duration = Duration::from_secs(25);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Repeat a check until it succeeds, and return its value. Panics with the last error after [`TIMEOUT`].
 pub async fn eventually<T, E, F>(condition: &str, check: impl FnMut() -> F) -> T

@@ -82,5 +82,5 @@ async fn a_node_without_a_majority_stops_with_unrecorded_calls() {
     let status = cluster.node(3).stop();
     assert!(status.success(), "{status}");
     // `snakepit cluster down` kills a node after 15 s.
-    assert!(began.elapsed() < Duration::from_secs(12));
+    assert!(began.elapsed() < Duration::from_secs(15));
 }

@@ -62,7 +62,7 @@ def surge(client: Client) -> Iterator[list[bool]]:
     def call() -> None:
         while not stop.is_set():
             try:
-                results.append(client.call("predict", text="hello", seconds=0.1, timeout_s=1).value)
+                results.append(client.call("predict", text="hello", seconds=0.3, timeout_s=3).value)
             except errors.CircuitOpen:
                 raise
             except (errors.Unknown, errors.Unavailable):

@@ -142,7 +142,8 @@ async fn an_idempotency_key_identifies_one_call_on_all_nodes() {
         matches!(response, Err(ClientError::Lost(_))),
         "{response:?}"
     );
-    assert!(began.elapsed() < TIMEOUT, "{:?}", began.elapsed());
+    let elapsed = began.elapsed();
+    assert!(elapsed < Duration::from_secs(25), "{elapsed:?}");
     // An idempotent call runs a second time, but not a third.
     let second_run = call_with_key(&cluster, 2, "k5", &idempotent).await.unwrap();
     assert!(second_run.success && !second_run.recorded, "{second_run:?}");

@@ -36,7 +36,10 @@ def save(file: Path, stages: Sequence[Stage], results: Sequence[Result]) -> None
 def load(file: Path) -> list[Stage]:
     """The saved stages."""
     stages = [Stage(**fields) for fields in json.loads(file.read_text())]
-    return [replace(stage, report=stage.report and Path(stage.report)) for stage in stages]
+    return [
+        replace(stage, report=stage.report and Path(stage.report), stamp=stage.stamp and Path(stage.stamp))
+        for stage in stages
+    ]
 
 
 def _filter(result: Result) -> list[str]:

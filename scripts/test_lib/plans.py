@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import random
 import sys
@@ -10,12 +11,14 @@ from dataclasses import replace
 from pathlib import Path
 
 from . import selection, suites
-from .stages import Stage, last_passed
+from .stages import Stage, file_of, last_passed
 from .suites import CHECKS, CORE, GATE, KUBERNETES, SOAK
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 LOGS = TARGET / "test-logs"
+# When each stage of `soak` last passed. All clones share this folder in the cache of scripts/lib.sh.
+_STAMPS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "snakepit/soak")
 _PYTHON = os.environ.get("SNAKEPIT_PYTHON", sys.executable)
 PYTEST = ["env", "--chdir=python", _PYTHON, "-m", "pytest"]
 # What each suite needs from scripts/setup.
@@ -71,6 +74,8 @@ _STRESS_ROUNDS = 10
 _CORES_MAX = 5
 _ALL_CORES = sorted(os.sched_getaffinity(0))
 _CORES = min(int(os.environ.get("SNAKEPIT_TEST_CORES", _CORES_MAX)), len(_ALL_CORES), _CORES_MAX)
+# How many long variants run at once. .config/nextest.toml has a profile for each lane.
+_LANES = min(3, _CORES * 3 // 2)
 # Nodes and pools size themselves by the cores that they see. A random choice spreads containers over a host.
 _ON_TEST_CORES = ["taskset", "--cpu-list", ",".join(map(str, random.sample(_ALL_CORES, _CORES)))]
 # The stages that every other one may depend on.
@@ -104,13 +109,13 @@ def plan(
         tests += _stressed(names, seed, has_soak=SOAK in named)
     elif names:
         tests += _named("named", names, seed, has_soak=SOAK in named)
-    if SOAK in selected:
-        tests += _soak(seed)
     # Each of these stages uses all cores, so they run one at a time.
     for stage in tests:
         previous = stages[-1].name
         needs = [previous if stress else "build"]
         stages.append(replace(stage, needs=needs, after=[previous], is_alone=True))
+    if SOAK in selected:
+        stages += _soak(seed, stages[-1].name)
     if {"lint", GATE} & set(selected) and len(languages) > 1:
         # The lints hold Cargo's lock for long, so they must not start before the packages are built.
         coverage = [_PYTHON, "-m", "scripts.test_lib.coverage"]
@@ -198,8 +203,8 @@ def _stressed(names: Sequence[str], seed: int, *, has_soak: bool) -> list[Stage]
     ]
 
 
-def _soak(seed: int) -> list[Stage]:
-    """The long variants, the suite's own tests, and others with a fresh seed.
+def _soak(seed: int, previous: str) -> list[Stage]:
+    """The long variants, the suite's own tests, and others with a fresh seed, after the stage `previous`.
 
     Stages that have never passed come first, and then the least recent ones, so that short runs add up.
     """
@@ -207,6 +212,7 @@ def _soak(seed: int) -> list[Stage]:
     for name, (variable, size) in _LONGER.items():
         label = name.strip(":").replace("::", " ").removesuffix(".py")
         stages += _named(label, [name], seed, sizes={variable: str(size)})
+    variants = {stage.name for stage in stages}
     for part in range(10):
         simulate = [_SIMULATION, "--from", str(seed + 100 * part)]
         stages.append(Stage(f"long simulation {part + 1}", [*simulate, "--seeds", "100"]))
@@ -215,8 +221,30 @@ def _soak(seed: int) -> list[Stage]:
     stages += [_nextest("soak rust", selected, seed), _pytest("soak python", pytest_suites([SOAK]), seed)]
     reseeded = _suites([CORE, "faults"], ["rust", "python"], seed)
     stages += [replace(stage, name=f"reseeded {stage.name}") for stage in reseeded]
-    stages.sort(key=lambda stage: last_passed(stage, LOGS))
-    return [replace(stage, is_optional=True) for stage in stages]
+    stages = [
+        replace(stage, needs=["build"], is_optional=True, stamp=file_of(stage.name, _STAMPS, "passed"))
+        for stage in stages
+    ]
+    # The variants take turns in the lanes. Every other stage uses all cores, so it occupies all of them.
+    ordered, lanes, last_in_lane = [], itertools.cycle(range(_LANES)), [previous] * _LANES
+    for stage in sorted(stages, key=last_passed):
+        if stage.name in variants:
+            lane = next(lanes)
+            ordered.append(replace(_in_lane(stage, lane), after=[last_in_lane[lane]]))
+            last_in_lane[lane] = stage.name
+        else:
+            ordered.append(replace(stage, after=last_in_lane, is_alone=True))
+            last_in_lane = [stage.name] * _LANES
+    return ordered
+
+
+def _in_lane(stage: Stage, lane: int) -> Stage:
+    """A long variant that runs one test at a time. nextest has a single report for each profile."""
+    if "--profile=long" not in stage.command:
+        return stage
+    profile = f"lane-{lane + 1}"
+    command = [f"--profile={profile}" if word == "--profile=long" else word for word in stage.command]
+    return replace(stage, command=[*command, "--test-threads=1"], report=_nextest_report(profile))
 
 
 def _is_long(sizes: Mapping[str, str]) -> bool:
@@ -234,12 +262,16 @@ def _nextest(
     command = ["cargo", "nextest", "run", "--locked", "--status-level=slow", f"--profile={profile}", *options]
     # With the last variable, a test that cannot run prints the reason for `report` instead of failing.
     variables = {"SNAKEPIT_SEED": str(seed), "PROPTEST_RNG_SEED": str(seed), "SNAKEPIT_REPORT_SKIPS": "1"}
-    report = ROOT / f"target/nextest/{profile}/junit.xml"
+    report = _nextest_report(profile)
     return Stage(name, [*_ON_TEST_CORES, *command], variables={**variables, **sizes}, report=report)
 
 
+def _nextest_report(profile: str) -> Path:
+    return ROOT / f"target/nextest/{profile}/junit.xml"
+
+
 def _pytest(name: str, options: Sequence[str], seed: int, sizes: Mapping[str, str] = {}) -> Stage:
-    report = LOGS / "junit.xml"
+    report = file_of(name, LOGS, "junit.xml")
     timeout = [f"--timeout={_LONG_TIMEOUT_S}"] if _is_long(sizes) else []
     command = [
         *_ON_TEST_CORES,

@@ -31,6 +31,8 @@ class Stage:
     report: Path | None = None
     # Whether a run that is out of time passes without it.
     is_optional: bool = False
+    # A file that exists while the stage's last run has passed.
+    stamp: Path | None = None
 
 
 @dataclass(frozen=True)
@@ -54,24 +56,27 @@ class Result:
 def run(stages: Sequence[Stage], logs: Path, budget_s: float = math.inf) -> list[Result]:
     """Run the stages. After Ctrl-C, which their commands get too, no further one begins.
 
-    No optional stage begins once those have used up `budget_s`.
+    An optional stage doesn't begin once a chain of optional stages before it has used up `budget_s`.
     """
     began, interrupted = time.monotonic(), threading.Event()
     results: dict[str, Future[Result]] = {}
+    spent_s: dict[str, float] = {}
 
     def run_in_turn(stage: Stage) -> Result:
-        nonlocal budget_s
         outcomes = {name: results[name].result().outcome for name in (*stage.needs, *stage.after)}
-        if stage.is_optional and budget_s <= 0:
+        spent_s[stage.name] = max((spent_s[name] for name in outcomes), default=0)
+        if stage.is_optional and spent_s[stage.name] >= budget_s:
             return Result(stage.name, "postponed")
         if interrupted.is_set() or any(outcomes[name] != "passed" for name in stage.needs):
             return Result(stage.name, "not run")
-        _file(stage, logs, "passed").unlink(missing_ok=True)
-        result = _run(stage, _file(stage, logs, "log"), began)
-        if result.outcome == "passed":
-            _file(stage, logs, "passed").touch()
+        if stage.stamp:
+            stage.stamp.unlink(missing_ok=True)
+        result = _run(stage, file_of(stage.name, logs, "log"), began)
+        if stage.stamp and result.outcome == "passed":
+            stage.stamp.parent.mkdir(parents=True, exist_ok=True)
+            stage.stamp.touch()
         if stage.is_optional:
-            budget_s -= result.duration_s
+            spent_s[stage.name] += result.duration_s
         return result
 
     with ThreadPoolExecutor(len(stages)) as threads:
@@ -83,14 +88,14 @@ def run(stages: Sequence[Stage], logs: Path, budget_s: float = math.inf) -> list
             interrupted.set()
 
 
-def last_passed(stage: Stage, logs: Path) -> float:
+def last_passed(stage: Stage) -> float:
     """When the stage last ran, or 0 if it didn't pass then."""
-    stamp = _file(stage, logs, "passed")
-    return stamp.stat().st_mtime if stamp.exists() else 0
+    return stage.stamp.stat().st_mtime if stage.stamp and stage.stamp.exists() else 0
 
 
-def _file(stage: Stage, logs: Path, extension: str) -> Path:
-    return logs / f"{stage.name.replace(' ', '-')}.{extension}"
+def file_of(name: str, folder: Path, extension: str) -> Path:
+    """A file that belongs to the stage with this name."""
+    return folder / f"{name.replace(' ', '-')}.{extension}"
 
 
 def _run(stage: Stage, log: Path, origin: float) -> Result:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import subprocess
 import sys
+import tomllib
 from dataclasses import replace
 from pathlib import Path
 
@@ -110,19 +111,39 @@ def test_the_gate_takes_only_listed_tests_of_extended(runner, monkeypatch):
     assert suites.is_selected("c a::b::short", ["faults"])
 
 
-def test_short_soaks_continue_each_other(runner, tmp_path, monkeypatch):
-    plans, stages = runner("plans"), runner("stages")
-    monkeypatch.setattr(plans, "LOGS", tmp_path)
+@pytest.fixture
+def soak(runner, tmp_path, monkeypatch):
+    """Plans a soak on two cores, with an empty cache at first."""
+    plans = runner("plans")
+    monkeypatch.setattr(plans, "_STAMPS", tmp_path / "cache")
+    monkeypatch.setattr(plans, "_LANES", 3)
+    return lambda: plans.plan(["soak"], ["rust", "python"], [], 1)
 
-    def soak_briefly():
-        plan = plans.plan(["soak"], ["rust", "python"], [], 1)
-        plan = [replace(stage, command=["true"], report=None) for stage in plan]
-        results = stages.run(plan, tmp_path, budget_s=1e-9)
+
+def test_short_soaks_of_different_clones_continue_each_other(runner, soak, tmp_path):
+    def soak_briefly(clone):
+        (logs := tmp_path / clone).mkdir()
+        plan = [replace(stage, command=["true"], report=None) for stage in soak()]
+        results = runner("stages").run(plan, logs, budget_s=1e-9)
         assert runner("report").summarise(results, [])
         return [result.name for result in results if result.outcome == "passed"]
 
-    assert soak_briefly() == ["setup", "build", "faults crashes rust"]
-    assert soak_briefly() == ["setup", "build", "directions_are_blocked rust"]
+    names = [stage.name for stage in soak()]
+    assert names[:3] == ["setup", "build", "faults crashes rust"]
+    assert soak_briefly("a") == names[:5]
+    assert soak_briefly("b") == names[:2] + names[5:8]
+
+
+def test_only_long_variants_with_different_reports_overlap(soak):
+    plan, before = soak(), {}
+    profiles = tomllib.loads((ROOT / ".config/nextest.toml").read_text())["profile"]
+    for index, stage in enumerate(plan):
+        before[stage.name] = {it for name in (*stage.needs, *stage.after) for it in (name, *before[name])}
+        for other in plan[:index]:
+            if other.name not in before[stage.name]:
+                assert (stage.is_alone, other.is_alone) == (False, False)
+                assert stage.report != other.report
+        assert "nextest" not in stage.command or stage.report.parent.name in profiles
 
 
 @pytest.mark.parametrize(

@@ -89,7 +89,7 @@ class Connection:
     def __init__(self, stream: Stream, observer: Observer | None = None) -> None:
         self._stream = stream
         self._observer = observer or Observer()
-        self._is_heartbeat_due = asyncio.Event()
+        self._dispatcher: Dispatcher | None = None
 
     async def handshake(self, hello: Hello, *, timeout_s: float | None = WELCOME_TIMEOUT_S) -> Welcome:
         """Send the hello message and wait for the welcome message.
@@ -116,6 +116,7 @@ class Connection:
     ) -> bool:
         """Transfer messages in both directions. Returns True after a drain, False if the stream breaks."""
         telemetry.begin()
+        self._dispatcher = dispatcher
         dispatcher.attach(self._stream if isinstance(self._stream, FrameStream) else None)
         try:
             return await self._transfer(welcome, dispatcher, outbox, telemetry)
@@ -124,7 +125,8 @@ class Connection:
 
     def send_heartbeat(self) -> None:
         """Send the next heartbeat now."""
-        self._is_heartbeat_due.set()
+        if self._dispatcher is not None:
+            self._dispatcher.is_heartbeat_due.set()
 
     async def close(self) -> None:
         """Close the connection, in any state."""
@@ -200,7 +202,7 @@ class Connection:
         number = 0
         while True:
             number += 1
-            self._is_heartbeat_due.clear()
+            dispatcher.is_heartbeat_due.clear()
             rss_bytes = _rss_bytes()
             blocker = dispatcher.loop_blocker()
             heartbeat = Heartbeat(
@@ -208,6 +210,7 @@ class Connection:
                 running=dispatcher.running,
                 rss_bytes=rss_bytes,
                 loop_blocked=blocker == "cancelled",
+                blocked_tools=dispatcher.blocked_tools,
             )
             self._observer.fill_heartbeat(heartbeat)
             # If the culprit is unknown, the worker gets as much time as one whose tool holds the GIL.
@@ -216,7 +219,7 @@ class Connection:
             telemetry.memory(rss_bytes)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(interval_s):
-                    await self._is_heartbeat_due.wait()
+                    await dispatcher.is_heartbeat_due.wait()
 
 
 def begin_drain(welcome: Welcome, dispatcher: Dispatcher) -> None:

@@ -61,6 +61,9 @@ class Host:
         self._non_hooks = find_non_hooks(source)
         # A module exists once per process.
         self.per_worker = not isinstance(source, type) or _is_per_worker(source, instance)
+        if not self.per_worker and self._has_async_hook:
+            self.entries = {name: replace(entry, needs_loop=True) for name, entry in self.entries.items()}
+            self._dispatcher = self._dispatcher and self.entries[EXECUTE_TOOL]
         self.expects_context = self._dispatcher is not None or _expects_context(source, self.entries)
         if self.expects_context:
             self._ignore_result_types(typed_results)
@@ -100,10 +103,11 @@ class Host:
     @property
     def is_async(self) -> bool:
         """Whether a tool or hook is a coroutine function, and so needs a running event loop."""
-        hooks = (self.hook(self.source, name) for name in HOOKS)
-        return any(entry.is_async or entry.is_workflow for entry in self.entries.values()) or any(
-            inspect.iscoroutinefunction(hook) for hook in hooks
-        )
+        return self._has_async_hook or any(it.is_async or it.is_workflow for it in self.entries.values())
+
+    @property
+    def _has_async_hook(self) -> bool:
+        return any(inspect.iscoroutinefunction(self.hook(self.source, name)) for name in HOOKS)
 
     def require_thread_safe(self) -> None:
         """Raise Invalid if the adapter is not thread-safe. If it expects a context, it must declare that."""

@@ -69,6 +69,8 @@ class Entry:
     has_rate: bool = False
     # A workflow always runs on a thread, so it counts as sync even if its function is async.
     is_workflow: bool = False
+    # Its calls can't get anywhere while the event loop is blocked. Async workflows run their steps there.
+    needs_loop: bool = False
     is_idempotent: bool = False
     retry_delay_ms: int | None = None
     idle_timeout_s: float | None = None
@@ -221,6 +223,7 @@ def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
         attribute=marked.attribute,
         is_async=is_async(function) and not is_workflow,
         is_workflow=is_workflow,
+        needs_loop=is_async(function),
         is_idempotent=metadata.idempotent or is_atomic(function),
         retry_delay_ms=metadata.retry_delay_ms if isinstance(metadata, DurableMetadata) else None,
         thread_sensitive=metadata.thread_sensitive,
@@ -248,6 +251,7 @@ def _dispatcher(function: Callable[..., Any]) -> Entry:
         function=function,
         attribute=EXECUTE_TOOL,
         is_async=is_async(function),
+        needs_loop=is_async(function),
         thread_sensitive=False,
         supports_streaming=True,
         session_parameter=None,

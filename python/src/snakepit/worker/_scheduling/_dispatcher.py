@@ -20,6 +20,7 @@ from snakepit.worker._runtime._settings import Concurrency
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._scheduling._cancellation import Cancellation
 from snakepit.worker._scheduling._inline import InlineCalls
+from snakepit.worker._scheduling._loop_watch import LoopWatch
 from snakepit.worker._scheduling._placement import Placement
 from snakepit.worker._scheduling._shared_slots import SharedSlots
 from snakepit.worker._scheduling._sweep import Sweep
@@ -66,6 +67,10 @@ class Dispatcher:
             main=main,
         )
         self._sweep = Sweep(self._table, self._placement, self.outbox)
+        # The connection sends a heartbeat as soon as this is set.
+        self.is_heartbeat_due = asyncio.Event()
+        self._loop_watch = LoopWatch(tools, self._placement, self.is_heartbeat_due.set)
+        self._host = host
         self._inline: InlineCalls | None = None
         if inline_calls and slots == 1 and main is not None:
             self._inline = InlineCalls(self._table, self._placement, self._sweep, self.outbox, main)
@@ -85,7 +90,13 @@ class Dispatcher:
     @property
     def running(self) -> int:
         """The number of calls that are running."""
-        return len(self._table.unanswered) - len(self._table.unstarted)
+        return self._table.running
+
+    @property
+    def blocked_tools(self) -> list[str]:
+        """The tools that need the event loop, while it is blocked."""
+        names = self._host.entries if self._loop_watch.is_blocked else ()
+        return [name for name in names if self._host.find(name).needs_loop]
 
     @property
     def is_idle(self) -> bool:
@@ -109,6 +120,7 @@ class Dispatcher:
         with self._table.lock:
             self._placement.add(calls)
             self._sweep.schedule()
+        self._loop_watch.schedule()
 
     def cancel(self, cancel: Cancel) -> None:
         """See `Cancellation.cancel`."""

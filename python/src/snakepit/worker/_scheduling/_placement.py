@@ -65,6 +65,8 @@ class Placement:
         self._on_slots = 0
         self._on_loop = 0
         self._on_sensitive_thread = 0
+        # How many unanswered calls need the tools' loop, whichever executor has them.
+        self.loop_users = 0
         self._waiting: deque[Invocation] = deque()
         # The unfinished links of each chain. Only the first can start.
         self._links: dict[int, deque[Invocation]] = {}
@@ -107,6 +109,11 @@ class Placement:
         return self._on_loop > 0
 
     @property
+    def may_block_loop(self) -> bool:
+        """Whether the tools' loop concerns no other call, because there is one slot, and it is taken."""
+        return self._slots == 1 and (not self._on_loop or self._table.running > 0)
+
+    @property
     def needs_loop(self) -> bool:
         """Whether `add` and `release` may use timers, and so must run on the connection's loop."""
         return bool(self._waiting or self._on_loop)
@@ -137,6 +144,8 @@ class Placement:
 
     def release(self, invocation: Invocation) -> bool:
         """Free the slot of an answered call. Returns whether other calls were waiting."""
+        if invocation.entry.needs_loop:
+            self.loop_users -= 1
         if invocation.executor == ON_SLOTS:
             self._on_slots -= 1
         elif invocation.executor == ON_LOOP:
@@ -153,6 +162,8 @@ class Placement:
         invocation = self._table.admit(call, now)
         if invocation is None:
             return None
+        if invocation.entry.needs_loop:
+            self.loop_users += 1
         if self._all_sensitive:
             invocation.thread_sensitive = True
         # The calls of another node could be waiting for a shared slot.

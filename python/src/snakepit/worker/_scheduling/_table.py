@@ -38,6 +38,11 @@ class CallTable:
         self._suspend_requests: dict[int, threading.Event] = {}
         self.is_draining = False
 
+    @property
+    def running(self) -> int:
+        """The number of calls that are running."""
+        return len(self.unanswered) - len(self.unstarted)
+
     def admit(self, call: Call, now: float) -> Invocation | None:
         """Create the state of a call; None if the call was answered with an error or must not be answered."""
         if self.is_draining:

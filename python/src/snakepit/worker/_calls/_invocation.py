@@ -62,6 +62,7 @@ class Invocation:
         "executor",
         "has_finished",
         "has_timed_out",
+        "is_leaving",
         "item_count",
         "output",
         "received",
@@ -106,6 +107,8 @@ class Invocation:
             self.steps = StepRuns(call.job, now)
         # Only for a workflow that may keep its slot through short waits. Once it is set, it no longer may.
         self.suspend_request: threading.Event | None = None
+        # Whether a workflow should suspend before its next step, because the worker may be killed during it.
+        self.is_leaving = False
         # The value from `set_result`, if there is one.
         self.stated_result: tuple[object, ...] = ()
         # The description of the tables in the value that was encoded last.

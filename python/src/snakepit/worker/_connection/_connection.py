@@ -224,6 +224,7 @@ class Connection:
 
 def begin_drain(welcome: Welcome, dispatcher: Dispatcher) -> None:
     """Ask the node for no more work. The drain begins with its answer, after all calls in transit."""
+    dispatcher.suspend_workflows()
     if welcome.revision >= EXTERNAL_SINCE:
         dispatcher.outbox.send(FromWorker(draining=Draining()))
     else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Iterable
 from typing import Literal
 
@@ -150,8 +151,18 @@ class Dispatcher:
         if self._overdue_timer is not None:
             self._overdue_timer.cancel()
 
+    def suspend_workflows(self) -> None:
+        """Let each workflow end its attempt before its next step, so that another worker resumes it."""
+        with self._table.lock:
+            self._table.leave()
+
     def drain(self, deadline_ms: int = 0) -> None:
-        """Ignore new calls, which the node runs elsewhere, and say goodbye when all others have ended."""
+        """Ignore new calls, which the node runs elsewhere, and say goodbye when all others have ended.
+
+        A workflow goes on only if the deadline can't interrupt it. So a deploy lets it finish on its code.
+        """
+        with self._table.lock:
+            self._table.leave(time.monotonic() + deadline_ms / 1000)
         if self._table.is_draining:
             return
         with self._table.lock:

@@ -37,6 +37,7 @@ class CallTable:
         # The `suspend_request` of each call, until it is set.
         self._suspend_requests: dict[int, threading.Event] = {}
         self.is_draining = False
+        self._is_leaving = False
 
     @property
     def running(self) -> int:
@@ -62,6 +63,8 @@ class CallTable:
             return None
         invocation = Invocation(call, entry, now)
         self.unanswered[invocation.sequence] = invocation
+        if self._is_leaving:
+            invocation.is_leaving = True
         if call.stream:
             invocation.credits = (
                 AsyncCredits(self.chunk_credits, self._tools)
@@ -84,6 +87,13 @@ class CallTable:
         """The same for all calls."""
         for sequence in list(self._suspend_requests):
             self.suspend_at_wait(sequence)
+
+    def leave(self, deadline: float = 0.0) -> None:
+        """Suspend workflows before their next step, except those whose attempts time out by `deadline`."""
+        self._is_leaving = True
+        for invocation in self.unanswered.values():
+            if invocation.deadline is None or invocation.deadline > deadline:
+                invocation.is_leaving = True
 
     def claim(self, invocation: Invocation) -> bool:
         """Take a call that is about to start. Returns False if it was cancelled. For any thread."""

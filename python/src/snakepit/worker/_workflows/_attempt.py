@@ -131,7 +131,14 @@ class Attempt:
     def _run_with(self, guess: Guess, journal: ClusterJournal, *, is_dry_run: bool) -> _Run:
         invocation = self._invocation
         steps = StepRunner(invocation, journal, self._tools, self._scope, guess.answers)
-        engine = Engine(journal.history, journal, steps, guess, is_dry_run=is_dry_run)
+        engine = Engine(
+            journal.history,
+            journal,
+            steps,
+            guess,
+            is_dry_run=is_dry_run,
+            is_leaving=lambda: invocation.is_leaving,
+        )
         body = Body(invocation, journal, engine)
         token = workflow_body.set(body)
         try:

@@ -44,7 +44,10 @@ _BACKOFF_MS_MAX: Final = 600_000
 
 
 class Recorder:
-    """`check_open` raises once the attempt is over. A `blocker` is an operation that blocks its thread."""
+    """`check_open` raises once the attempt is over. A `blocker` is an operation that blocks its thread.
+
+    Once `is_leaving`, another worker should run the remaining steps.
+    """
 
     def __init__(
         self,
@@ -56,6 +59,7 @@ class Recorder:
         *,
         guess: Guess,
         check_open: Callable[[], None],
+        is_leaving: Callable[[], bool],
     ) -> None:
         self._guess = guess
         self._history = history
@@ -64,6 +68,7 @@ class Recorder:
         self._journal = journal
         self._steps = steps
         self._check_open = check_open
+        self._is_leaving = is_leaving
         self._length = len(history.entries)
         # A round's first entry gets the time at which its attempt began, which `now` has already returned.
         self._is_first = not remainder.entries
@@ -254,6 +259,14 @@ class Recorder:
         for step in list(select(self._pending.idle_steps, blocker)):
             if step.due_ms <= now_ms:
                 self._journal.flush()
+                if self._is_leaving():
+                    if not self._has_active_steps():
+                        raise Abort(
+                            Verdict("waiting", "its worker is stopping, so another one will resume it")
+                        )
+                    # The active steps must end first. But their ends can't be recorded before a blocker's.
+                    if blocker is None:
+                        return
                 del self._pending.idle_steps[step]
                 self._running_steps.add(step)
                 self._steps.launch(step)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import hashlib
 import inspect
 import os
@@ -14,6 +15,7 @@ from types import ModuleType
 from typing import Any, Final
 
 from snakepit._own_code import file_of, is_installed
+from snakepit.worker._runtime import _sources
 
 RELEASE: Final = "SNAKEPIT_RELEASE"
 _DIGITS: Final = 12
@@ -60,17 +62,40 @@ def identify(source: type | ModuleType, tools: Iterable[Callable[..., Any]]) -> 
         return release
     try:
         module = source.__module__ if isinstance(source, type) else _name_of(source)
-        parts = _modules(module)
+        parts_of = functools.cache(_parts)
+        parts = dict(parts_of(module))
         # The same files may contain several adapters.
         chosen = [module, source.__qualname__ if isinstance(source, type) else ""]
         # A list of functions has no module of its own, and a notebook has no file.
         for tool in () if parts else map(inspect.unwrap, tools):
-            parts |= _modules(tool.__module__) or {tool.__qualname__: inspect.getsource(tool).encode()}
+            parts |= parts_of(tool.__module__) or {tool.__qualname__: inspect.getsource(tool).encode()}
             chosen.append(tool.__qualname__)
     except (OSError, TypeError, AttributeError):
         return ""
     description = repr((sorted(chosen), sorted(parts.items())))
     return hashlib.sha256(description.encode()).hexdigest()[:_DIGITS] if parts else ""
+
+
+def read_sources(folder: str, prefix: str = "") -> dict[str, bytes]:
+    """The digests of the modules below a folder, by name. Unreadable files can't be imported either."""
+    digests = {}
+    for name, file in _sources.find(folder, prefix):
+        with contextlib.suppress(OSError):
+            digests[name] = _read(file)
+    return digests
+
+
+def _parts(name: str) -> dict[str, bytes]:
+    """`_modules`, and those that a tool may import later: the rest of its project, or else of its package."""
+    loaded = _modules(name)
+    if not loaded or _top(name) == "snakepit":
+        return loaded
+    file = file_of(sys.modules[name])
+    root = _root(name, file)
+    project = os.path.dirname(root) if os.path.basename(root) == "src" else root
+    if not is_installed(file) and os.path.isfile(os.path.join(project, "pyproject.toml")):
+        return read_sources(root) | loaded
+    return read_sources(os.path.join(root, _top(name)), f"{_top(name)}.") | loaded
 
 
 def _release() -> str:

@@ -62,11 +62,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _enter(options: argparse.Namespace) -> Project:
     """Change to the project's directory and environment. Python reads some variables only when it starts."""
-    try:
-        project = read_project(options.project)
-    except Invalid as error:
-        hint = error.hint.replace(" or a file in it, such as project=__file__", " to --project")
-        raise Invalid(error.message, hint=hint) from None
+    project = read_project(options.project, path_hint="pass the project's directory to --project")
     wanted = settings.environment(project, os.environ)
     folder = project.dir / str(project.settings.get("cwd", ""))
     try:

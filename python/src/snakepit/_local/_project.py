@@ -23,6 +23,7 @@ _DEFAULTS: Final = {
 }
 _SLOTS: Final = 100
 _NAME_CHARS_MAX: Final = 64
+_PATH_HINT: Final = "pass the project's directory or a file in it, such as project=__file__"
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,9 +46,9 @@ class Project:
         return (self.src / module).is_dir() or (self.src / f"{module}.py").is_file()
 
 
-def read_project(path: str | os.PathLike[str]) -> Project:
+def read_project(path: str | os.PathLike[str], *, path_hint: str = _PATH_HINT) -> Project:
     """Read the project that contains a file or directory. Raises Invalid if there is none."""
-    manifest = _find_manifest(Path(path).resolve())
+    manifest = _find_manifest(Path(path).resolve(), path_hint)
     try:
         document = tomllib.loads(manifest.read_text(encoding="utf-8-sig"))
     except (OSError, ValueError) as error:
@@ -63,8 +64,7 @@ def read_project(path: str | os.PathLike[str]) -> Project:
     return Project(manifest.parent, _pool_name(document, manifest.parent), settings)
 
 
-def _find_manifest(start: Path) -> Path:
-    hint = "pass the project's directory or a file in it, such as project=__file__"
+def _find_manifest(start: Path, hint: str) -> Path:
     if not start.exists():
         raise Invalid(f"{start} does not exist", hint=hint)
     for folder in (start, *start.parents):

@@ -12,20 +12,18 @@ import uuid
 from dataclasses import dataclass
 from typing import Final
 
-from snakepit._offers import process_hooks
 from snakepit._offers.grpc_stream import GrpcStream
 from snakepit._offers.job_source import Candidate, JobSource
+from snakepit._offers.transfer import transfer
 from snakepit._proto.worker_v1_pb2 import Welcome
 from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
 from snakepit._transport._methods import PRINCIPAL
 from snakepit.errors import Refused, SnakepitError, Unavailable
-from snakepit.worker._calls._callbacks import Callbacks
 from snakepit.worker._calls._telemetry import Telemetry
 from snakepit.worker._connection._connection import EXTERNAL_SINCE, Connection, begin_drain
 from snakepit.worker._connection._hello import hello
 from snakepit.worker._execution._instances import Instances
 from snakepit.worker._host import Host
-from snakepit.worker._runner import Runner
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._scheduling._dispatcher import Dispatcher
 from snakepit.worker._scheduling._shared_slots import SharedSlots
@@ -121,33 +119,24 @@ class Offer:
     ) -> None:
         """Use one stream. Its calls end with it, because no other stream can answer them."""
         settings = self._settings
-        telemetry = Telemetry()
         dispatcher = Dispatcher(
             settings.host,
             settings.tools,
-            telemetry,
+            Telemetry(),
             slots=settings.slots,
             credits=credits,
             shared_slots=settings.shared_slots,
         )
         if candidate is not None:
             candidate.dispatcher = dispatcher
-        outbox = dispatcher.outbox
-        bytes_max = message_limit(welcome)
-        callbacks = Callbacks(self.target, bytes_max, settings.tls)
-        runner = Runner(settings.instances, callbacks, outbox, settings.tools, bytes_max, telemetry=telemetry)
-        outbox.limit_messages(bytes_max)
-        dispatcher.start(runner, chunk_credits=welcome.chunk_credits)
         draining = asyncio.create_task(self._drain_on_stop(welcome, dispatcher), name="drain")
-        process_hooks.add(telemetry)
         try:
-            if not await connection.serve(welcome, dispatcher, outbox, telemetry):
+            if not await transfer(
+                connection, welcome, dispatcher, settings.instances, (self.target, settings.tls)
+            ):
                 logger.warning("%s: the stream to node %d broke", self.target, welcome.node_id)
         finally:
-            process_hooks.remove(telemetry)
             draining.cancel()
-            dispatcher.close()
-            callbacks.close()
 
     async def _drain_on_stop(self, welcome: Welcome, dispatcher: Dispatcher) -> None:
         await self._stopping.wait()
@@ -156,11 +145,6 @@ class Offer:
     def _record_attempt(self, error: SnakepitError | None) -> None:
         self.error = error
         self.tried.set()
-
-
-def message_limit(welcome: Welcome) -> int:
-    """The size of the largest message that both sides accept."""
-    return min(welcome.message_bytes_max or MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX)
 
 
 def new_worker_id() -> str:

@@ -88,6 +88,11 @@ def uninstall() -> None:
         _Installed.streams.clear()
 
 
+def route_telemetry() -> None:
+    """Route the events of a fleet's worker, which has set up its output itself."""
+    events.send_to(_ROUTER)
+
+
 def add(telemetry: Telemetry) -> None:
     """Add a stream to a node."""
     with _LOCK:

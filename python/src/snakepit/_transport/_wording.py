@@ -42,6 +42,11 @@ def is_deadline(reason: str) -> bool:
     return reason == "the deadline has passed"
 
 
+def has_no_fleets(text: str) -> bool:
+    """Whether a node before 0.9.0 has refused a fleet's worker, because it only knows offers."""
+    return "the hello has no offer" in text
+
+
 def missing(text: str) -> str:
     """What was not found: `variable`, `session` or `program`; empty for other things."""
     lower = text.lower()

@@ -15,7 +15,7 @@ from snakepit.worker._runtime._settings import Concurrency
 
 PROTOCOL: Final = 1
 # The additions to the protocol that this package supports; see `Hello.revision`.
-REVISION: Final = 4
+REVISION: Final = 5
 
 
 def hello(

@@ -24,6 +24,7 @@ from snakepit.worker._scheduling._inline import InlineCalls
 from snakepit.worker._scheduling._loop_watch import LoopWatch
 from snakepit.worker._scheduling._placement import Placement
 from snakepit.worker._scheduling._shared_slots import SharedSlots
+from snakepit.worker._scheduling._shared_thread import SharedThread
 from snakepit.worker._scheduling._sweep import Sweep
 from snakepit.worker._scheduling._table import CallTable
 from snakepit.worker._wire._frames import FrameStream
@@ -35,6 +36,8 @@ class Dispatcher:
 
     `main` is the process's main thread, if tools may use it. `shared_slots` limits the calls of several
     dispatchers together. `on_overdue` is called if calls are still running at the deadline of a drain.
+    `on_draining` is called when a drain begins, and whenever a call ends during it or after `close`.
+    `sync_thread` runs the sync tools of `asyncio` concurrency.
     """
 
     def __init__(
@@ -51,7 +54,11 @@ class Dispatcher:
         main: MainThread | None = None,
         inline_calls: bool = False,
         on_overdue: Callable[[], None] | None = None,
+        on_draining: Callable[[], None] = lambda: None,
+        sync_thread: SharedThread | None = None,
     ) -> None:
+        self.tools = tools
+        self.telemetry = telemetry
         self.outbox = Outbox(asyncio.get_running_loop(), self._finished, next_extra=telemetry.message)
         telemetry.wake_with(self.outbox.wake)
         self._table = CallTable(host, tools, self.outbox, credits=credits)
@@ -66,6 +73,7 @@ class Dispatcher:
             concurrency=concurrency,
             shared_slots=shared_slots,
             main=main,
+            sync_thread=sync_thread,
         )
         self._sweep = Sweep(self._table, self._placement, self.outbox)
         # The connection sends a heartbeat as soon as this is set.
@@ -76,6 +84,7 @@ class Dispatcher:
         if inline_calls and slots == 1 and main is not None:
             self._inline = InlineCalls(self._table, self._placement, self._sweep, self.outbox, main)
         self._on_overdue = on_overdue
+        self._on_draining = on_draining
         self._overdue_timer: asyncio.TimerHandle | None = None
 
     def start(self, runner: Runner, *, chunk_credits: int) -> None:
@@ -100,9 +109,19 @@ class Dispatcher:
         return [name for name in names if self._host.find(name).needs_loop]
 
     @property
-    def is_idle(self) -> bool:
-        """Whether the functions of all calls have ended, even those of cancelled ones."""
-        return not self._table.unanswered
+    def calls(self) -> int:
+        """The number of calls that run or wait, including cancelled ones whose functions haven't ended."""
+        return len(self._table.unanswered)
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether it accepts no more calls."""
+        return self._table.is_draining
+
+    @property
+    def uses_single_thread(self) -> bool:
+        """See `Placement.uses_single_thread`."""
+        return self._placement.uses_single_thread
 
     @property
     def has_jobs(self) -> bool:
@@ -142,6 +161,16 @@ class Dispatcher:
         for sequence in sequences:
             self._cancellation.stop(sequence, CANCELLED, "the stream to the node broke")
 
+    def reserve(self, slots: int) -> None:
+        """See `Placement.reserve`."""
+        with self._table.lock:
+            self._placement.reserve(slots)
+            self._sweep.schedule()
+
+    def release_threads(self) -> None:
+        """Let another dispatcher have each thread after its calls. For a drain in which no call waits."""
+        self._placement.close()
+
     def close(self) -> None:
         """Cancel all calls and end the threads, each after its current call."""
         self._table.is_draining = True
@@ -174,6 +203,7 @@ class Dispatcher:
             self._overdue_timer = asyncio.get_running_loop().call_later(deadline_ms / 1000, self._on_overdue)
         if not self._table.unanswered:
             self._say_goodbye()
+        self._on_draining()
 
     def _say_goodbye(self) -> None:
         # It is sent after all results.
@@ -190,7 +220,9 @@ class Dispatcher:
                 invocation.timer.cancel()
             if self._placement.release(invocation):
                 self._sweep.schedule()
-            if self._table.is_draining and not self._table.unanswered:
-                self._say_goodbye()
+            if self._table.is_draining:
+                if not self._table.unanswered:
+                    self._say_goodbye()
+                self._on_draining()
             if self._inline is not None:
                 self._inline.hand_over_if_wanted()

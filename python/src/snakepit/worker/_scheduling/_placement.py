@@ -22,6 +22,7 @@ from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._scheduling._async_slots import AsyncSlots
 from snakepit.worker._scheduling._cancellation import Cancellation, deadline_message
 from snakepit.worker._scheduling._shared_slots import SharedSlots
+from snakepit.worker._scheduling._shared_thread import SharedThread
 from snakepit.worker._scheduling._slots import Shortcut, Slots
 from snakepit.worker._scheduling._table import CallTable
 from snakepit.worker._wire._outbox import Outbox
@@ -50,6 +51,7 @@ class Placement:
         concurrency: Concurrency | None,
         shared_slots: SharedSlots | None,
         main: MainThread | None,
+        sync_thread: SharedThread | None,
     ) -> None:
         self._table = table
         self._cancellation = cancellation
@@ -60,7 +62,10 @@ class Placement:
         self._slots = slots
         self._separate_sync_thread = concurrency == "asyncio" and slots > 1
         self._threads = 1 if self._separate_sync_thread else slots
+        self._sync_thread = sync_thread if self._separate_sync_thread else None
         self._all_sensitive = thread_sensitive
+        # The slots that the calls of other streams hold.
+        self._reserved = 0
         # How many unanswered calls each executor has.
         self._on_slots = 0
         self._on_loop = 0
@@ -95,6 +100,7 @@ class Placement:
             shared_slots=self._shared_slots,
             shortcut=shortcut,
             main=self._main if self._slots == 1 else None,
+            thread=self._sync_thread,
         )
 
     def close(self) -> None:
@@ -102,6 +108,16 @@ class Placement:
         self.sync_slots.close()
         if self._sensitive is not None:
             self._sensitive.close()
+
+    def reserve(self, slots: int) -> None:
+        """Leave this many slots to other streams."""
+        self._reserved = slots
+        self._start_waiting()
+
+    @property
+    def uses_single_thread(self) -> bool:
+        """Whether a call needs the one thread that some tools share."""
+        return bool(self._on_slots if self._separate_sync_thread else self._on_sensitive_thread)
 
     @property
     def has_async_calls(self) -> bool:
@@ -234,9 +250,12 @@ class Placement:
             and not sensitive
             and not self._on_sensitive_thread
             and not self._on_loop
+            and not self._reserved
         ):
             return True
         sync_calls = 0 if self._separate_sync_thread else self._on_slots + self._on_sensitive_thread
+        if self._reserved:
+            return sync_calls + self._on_loop + self._reserved < self._slots
         return sync_calls + self._on_loop < self._slots or (invocation.entry.is_async and not sync_calls)
 
     def _put_on_slots(self, invocation: Invocation) -> None:

@@ -14,6 +14,7 @@ from snakepit._proto.worker_v1_pb2 import Result
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._runtime._main_thread import MainThread, restore_current_loop
 from snakepit.worker._scheduling._shared_slots import SharedSlots
+from snakepit.worker._scheduling._shared_thread import SharedThread
 from snakepit.worker._scheduling._work_queue import WorkQueue
 from snakepit.worker._wire._outbox import BATCH_MAX, Outbox
 
@@ -68,6 +69,7 @@ class Slots:
         shared_slots: SharedSlots | None = None,
         shortcut: Shortcut | None = None,
         main: MainThread | None = None,
+        thread: SharedThread | None = None,
     ) -> None:
         self._outbox = outbox
         self._claim = claim
@@ -90,7 +92,7 @@ class Slots:
             self._queue = WorkQueue()
             self._get = self._queue.get
             for name in names:
-                _threads.start(name, self._serve)
+                (thread.submit if thread else _threads.start)(name, self._serve)
 
     def put(self, invocation: Invocation | Signal) -> None:
         """Run a call when a thread is free."""

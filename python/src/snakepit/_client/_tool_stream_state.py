@@ -75,6 +75,8 @@ class ToolStreamState:
                 return pause_s
             if not self.call_id and (pause_s := self._pause_for_node(error, now)) is not None:
                 return pause_s
+            if not self.call_id and not error.maybe_done:
+                self._busy_backoff.check_timeout(error.__cause__)
             if not self.call_id or not _status.is_resumable(error):
                 raise error
             self._first_error = error
@@ -112,4 +114,5 @@ class ToolStreamState:
 
     def _pause_for_worker(self, error: SnakepitError) -> float | None:
         """The delay before the next attempt, if no worker was free and the stream may wait for one."""
-        return self._busy_backoff.pause_s() if self.call.method.waits and _status.is_busy(error) else None
+        is_retried = self.call.method.waits and _status.is_busy(error)
+        return self._busy_backoff.pause_s(error) if is_retried else None

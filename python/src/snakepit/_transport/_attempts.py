@@ -223,12 +223,7 @@ class Attempts:
         self._node_errors.pop(self.target, None)
         if is_from_node:
             self._node_errors[self.target] = error
-        if self._busy_backoff is not None and _status.is_busy(exception):
-            pause_s = self._busy_backoff.pause_s()
-            if pause_s is None:
-                raise exception from error
-            self._unreachable_since = None
-            self.index = self._next("")
+        if (pause_s := self._pause_for_worker(exception, error)) is not None:
             return pause_s
         self._attempt += 1
         delay_s = backoff_s(self._attempt, len(self._targets))
@@ -275,6 +270,21 @@ class Attempts:
         self.index = self._next(_status.read_trailers(error).get(_status.LEADER, ""))
         return delay_s
 
+    def _pause_for_worker(self, exception: SnakepitError, error: grpc.RpcError) -> float | None:
+        """The delay if no worker was free. Raises that refusal once the time is over."""
+        if self._busy_backoff is None:
+            return None
+        if not _status.is_busy(exception):
+            if not self._maybe_done:
+                self._busy_backoff.check_timeout(error)
+            return None
+        pause_s = self._busy_backoff.pause_s(exception)
+        if pause_s is None:
+            raise exception from error
+        self._unreachable_since = None
+        self.index = self._next("")
+        return pause_s
+
     def _extend(self) -> None:
         if self._more_time_s is not None:
             now = self._clock()
@@ -317,15 +327,22 @@ class Attempts:
 class BusyBackoff:
     """Exponential backoff for a call rejected because no worker is free. `budget_s` may be infinite."""
 
-    __slots__ = ("_clock", "_deadline", "_refusals")
+    __slots__ = ("_clock", "_deadline", "_refusal", "_refusals")
 
     def __init__(self, budget_s: float, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._deadline = clock() + (POOL_TIMEOUT_S if math.isinf(budget_s) else budget_s)
         self._refusals = 0
+        self._refusal: SnakepitError | None = None
 
-    def pause_s(self) -> float | None:
+    def check_timeout(self, cause: BaseException | None) -> None:
+        """Raise the last refusal if a call that never ran has timed out, because more time may not help."""
+        if _status.status_code(cause) is grpc.StatusCode.DEADLINE_EXCEEDED and self._refusal is not None:
+            raise self._refusal from cause
+
+    def pause_s(self, refusal: SnakepitError) -> float | None:
         """The delay before the next attempt, or None after the deadline."""
+        self._refusal = refusal
         remaining_s = self._deadline - self._clock()
         if remaining_s < _REMAINING_MIN_S:
             return None

@@ -77,6 +77,27 @@ def test_free_slots_move_to_another_node(site: Site, gates: list[Hold], event: s
     worker.stop()
 
 
+def test_a_lost_call_ends_its_worker_but_no_other_job(site: Site, gates: list[Hold]) -> None:
+    site.add_fleet("cancel_grace_ms=500")
+    worker = site.start(site.project(TOOLS))
+    site.wait_for_tool("hold")
+    lost = site.client.submit("hold", gate=gates[0].path)
+    gates[0].wait()
+    node = lost.status().node_id
+    site.command("job", "pause", "--node", str(node))
+    client = site.connect("ann", node % 3 + 1)
+    healthy = client.submit("hold", gate=gates[1].path, pool="shop")
+    gates[1].wait()
+    site.cluster.kill(node)
+    site.cluster.start(node)
+    site.command("job", "resume", "--node", str(node))
+    wait_until(lambda: "serves until" in worker.log)
+    assert client.submit("pid").result(WAIT_S) == worker.pid
+    gates[1].open()
+    healthy.result(WAIT_S)
+    assert worker.exit_code() == 1
+
+
 @pytest.mark.parametrize("kind", ["fleet", "serve"])
 def test_another_worker_resumes_a_workflow_after_sigterm(site: Site, gates: list[Hold], kind: str) -> None:
     if kind == "fleet":

@@ -175,6 +175,9 @@ class Stream(Observer):
     def _give_up(self, reason: str) -> None:
         self.stuck_reason = self.stuck_reason or reason
         self._streams.update()
+        logger.warning(
+            "this worker serves until its other work has ended, and then exits, because %s", reason
+        )
 
     async def _serve(self, instances: Instances) -> None:
         limit = asyncio.create_task(self._limit_drain(), name="drain")

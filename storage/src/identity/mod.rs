@@ -410,10 +410,15 @@ pub(crate) fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
 pub fn write_json<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     let mut bytes = serde_json::to_vec_pretty(value)?;
     bytes.push(b'\n');
+    replace_file(path, &bytes, Readers::Usual)
+}
+
+/// Replace a file of a data directory atomically and durably.
+pub(crate) fn replace_file(path: &Path, bytes: &[u8], readers: Readers<'_>) -> io::Result<()> {
     // Only one process writes here, so a file with this name is left from a crash.
     let temporary = path.with_added_extension("tmp");
     let _ = fs::remove_file(&temporary);
-    replace_through(&temporary, path, &bytes, Readers::Usual)?;
+    replace_through(&temporary, path, bytes, readers)?;
     sync_parent(path)
 }
 

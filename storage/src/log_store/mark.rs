@@ -6,11 +6,11 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 
-use snakepit_proto::files::{file_error, sync_parent};
+use snakepit_proto::files::{Readers, file_error};
 
-use crate::identity::{DataDir, Identity, read_if_exists};
+use crate::identity::{DataDir, Identity, read_if_exists, replace_file};
 
 pub(crate) struct SyncMark {
     file: File,
@@ -28,16 +28,12 @@ impl SyncMark {
         Ok(write.filter(|write| bytes.starts_with(&encode(&incarnation, *write))))
     }
 
-    /// Set the mark durably, whatever it was.
+    /// Set the mark durably, whatever it was. It gets a new file, because a copy of the directory may have a hard link to the old one.
     pub(super) fn create(data: &DataDir, write: u64) -> io::Result<Self> {
         let (path, incarnation) = (data.sync_mark(), Identity::incarnation_in(data)?);
-        let mut options = File::options();
-        let file = options.write(true).create(true).mode(0o600).open(&path);
+        replace_file(&path, &encode(&incarnation, write), Readers::Owner)?;
+        let file = File::options().write(true).open(&path);
         let file = file.map_err(file_error("open", &path))?;
-        file.write_all_at(&encode(&incarnation, write), 0)
-            .and_then(|()| file.sync_all())
-            .map_err(file_error("write", &path))?;
-        sync_parent(&path)?;
         Ok(Self {
             file,
             incarnation,

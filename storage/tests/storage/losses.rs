@@ -300,6 +300,21 @@ fn a_lagging_or_foreign_mark_refuses_nothing() {
     }
 }
 
+/// As `cp -al` makes it.
+#[test]
+fn a_copy_of_hard_links_starts_after_the_original_has_run() {
+    let (dir, copy) = (new_dir(), tempfile::tempdir().unwrap());
+    append(&LogStore::open(dir.path()).unwrap(), 3, 10);
+    for name in files(dir.path()).keys() {
+        let link = copy.path().join(name);
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        fs::hard_link(dir.path().join(name), link).unwrap();
+    }
+    append(&LogStore::open(dir.path()).unwrap(), 5, 10);
+    assert_eq!(start(copy.path()).unwrap().2.len(), 3);
+    assert_eq!(start(dir.path()).unwrap().2.len(), 8);
+}
+
 #[test]
 fn the_format_of_the_mark_is_stable() {
     let dir = tempfile::tempdir().unwrap();

@@ -24,6 +24,7 @@ use crate::suite::{create, delete, touch};
 
 const SESSIONS: [&str; 3] = ["s", "ss", "t"];
 const NAMES: [&str; 4] = ["a", "aa", "b", "é"];
+const TOOLS: [&str; 2] = ["train", "score"];
 /// After this time, ended jobs begin a new epoch.
 const EPOCH_MS: u64 = 8 * 24 * 3_600_000;
 const TTL_MS: u64 = 3 * EPOCH_MS;
@@ -59,8 +60,12 @@ fn compare(state: &StateStore) -> bool {
         let Some(index) = view.job_index().unwrap() else {
             return false;
         };
-        for groups in single.chunks(1).chain([JobGroup::OPEN, JobGroup::ENDED]) {
+        let lists = single.chunks(1).chain([JobGroup::OPEN, JobGroup::ENDED]);
+        let tools = [None, Some(TOOLS[0])];
+        for (groups, tool) in lists.flat_map(|groups| tools.map(|tool| (groups, tool))) {
+            let index = tool.map_or(index, |tool| index.of_tool(tool));
             let mut jobs = scan(state, groups);
+            jobs.retain(|(_, job)| tool.is_none_or(|tool| job.tool == tool));
             assert_eq!(collect(index.by_id(groups, None, FIRST)), jobs);
             for (number, (epoch, job)) in jobs.iter().enumerate() {
                 let (after, mut rest) = (
@@ -136,6 +141,7 @@ fn random_commands(state: &StateStore, random: &mut StdRng) -> Vec<Body> {
     let new = [job(name), job(name), delayed(name, 5_000), cron(name)];
     let new = SubmitJob {
         replace: Replace::Always,
+        tool: TOOLS.choose(random).unwrap().to_string(),
         ..new.choose(random).unwrap().clone()
     };
     let open = state.rows().open_job(id, name).unwrap();
@@ -284,8 +290,8 @@ fn the_index_equals_a_scan_whatever_happens_to_the_node() {
         let groups = [JobGroup::OPEN, JobGroup::ENDED, &[JobGroup::Cron]];
         let entries: usize = groups.iter().map(|groups| scan(&state, groups).len()).sum();
         drop(state);
-        // Only the mark and two keys for each entry are left.
-        assert_eq!(swap_index(dir.path(), None).len(), 1 + 2 * entries);
+        // Only the mark and four keys for each entry are left.
+        assert_eq!(swap_index(dir.path(), None).len(), 1 + 4 * entries);
     }
 }
 
@@ -317,9 +323,16 @@ fn ten_times_as_many_other_jobs_cost_at_most_twice_the_reads() {
                 vec![create(&id, TTL_MS), jobs, cancel(&id, &["done"])],
             );
         }
+        let rare = ["rare-open", "rare-ended"].map(|name| SubmitJob {
+            tool: "rare".into(),
+            ..delayed(name, 5_000)
+        });
         accept(
             &state,
             vec![
+                create("y", TTL_MS),
+                submit("y", rare.into()),
+                cancel("y", &["rare-ended"]),
                 create("z", TTL_MS),
                 submit("z", vec![job("fails"), cron("cron")]),
             ],
@@ -339,6 +352,9 @@ fn ten_times_as_many_other_jobs_cost_at_most_twice_the_reads() {
                         .newest(all, JobTime::start_of(0)..JobTime::MAX)
                         .unwrap();
                     assert_eq!(newest.next().unwrap().unwrap(), jobs[0]);
+                    let (rare, times) = (index.of_tool("rare"), JobTime::start_of(0)..JobTime::MAX);
+                    assert_eq!(collect(rare.by_id(all, None, FIRST)).len(), 1);
+                    assert_eq!(collect(rare.newest(all, times)).len(), 1);
                 }
             })
         })

@@ -186,7 +186,10 @@ impl JobQuery {
         now_ms: u64,
     ) -> Result<(ListJobsResponse, Vec<ArgumentSource>), Failure> {
         let (session_id, token) = (&self.request.session_id, &self.request.page_token);
-        let local_index = rows.job_index()?;
+        let local_index = rows.job_index()?.map(|index| match &*self.request.tool {
+            "" => index,
+            tool => index.of_tool(tool),
+        });
         let cursor = self.start(local_index.is_some())?;
         let (mut page, user) = (ListJobsResponse::default(), self.user.as_ref());
         page.newest_first = cursor.time.is_some();
@@ -414,7 +417,7 @@ impl JobQuery {
                 let times = JobTime::start_of(self.filter.since_ms)..end;
                 Box::new(index.newest(&groups, times)?.map(with_epoch))
             }
-            None if groups == all => return Ok(None),
+            None if groups == all && self.request.tool.is_empty() => return Ok(None),
             None => {
                 let after = (&*after.session_id, after.epoch.unwrap_or(0), &*after.name);
                 Box::new(index.by_id(&groups, session_id, after)?.map(with_epoch))

@@ -5,10 +5,11 @@
 //! | [`MARK`] | [`mark`] of the last event that the index has followed |
 //! | [`BUILD`] | Only during a rebuild: the id key of the last job that it has added, or nothing |
 //! | [`CLEARED`], position, [`scope`] | The key at which the removal of these jobs' entries continues, or nothing |
-//! | [`BY_ID`], group, session, epoch, name, age | |
-//! | [`BY_TIME`], group, age, session, epoch, name | |
+//! | [`BY_ID`], group, session, epoch, name, age, tool | |
+//! | [`BY_TIME`], group, age, session, epoch, name, tool | |
+//! | [`BY_ID`] or [`BY_TIME`] plus [`OF_TOOL`], group, tool, and the rest of that order's key | |
 //!
-//! An age is a [`JobTime`] with all bits inverted, so that the newest job comes first.
+//! An age is a [`JobTime`] with all bits inverted, so that the newest job comes first. A tool is a [`ToolHash`].
 
 use snakepit_machine::{JobRow, JobState, RowKey};
 
@@ -17,13 +18,21 @@ use super::{KeyReader, number};
 use crate::error::CodecError;
 
 /// A node rebuilds an index that has another format.
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 
 pub(crate) const MARK: u8 = 0;
 pub(crate) const BUILD: u8 = 1;
 pub(crate) const CLEARED: u8 = 2;
 pub(crate) const BY_ID: u8 = 3;
 pub(crate) const BY_TIME: u8 = 4;
+const OF_TOOL: u8 = 2;
+
+/// Stands for the name of a tool, which can be long. Tools with the same hash share their lists.
+pub(crate) type ToolHash = [u8; 4];
+
+pub(crate) fn tool_hash(tool: &str) -> ToolHash {
+    crc32c::crc32c(tool.as_bytes()).to_be_bytes()
+}
 
 /// The jobs that the index lists together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +110,7 @@ impl JobTime {
     }
 }
 
-/// A job in one group. Each of its two keys contains all fields, so one leads to the other after the row is gone.
+/// A job in one group. Each of its keys contains all fields, so one leads to the others after the row is gone.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     group: JobGroup,
@@ -110,6 +119,7 @@ pub(crate) struct Entry {
     pub epoch: u64,
     pub name: String,
     time: JobTime,
+    tool: ToolHash,
 }
 
 impl Entry {
@@ -123,6 +133,7 @@ impl Entry {
             epoch,
             name: job.name.clone(),
             time: JobTime::of(job),
+            tool: tool_hash(&job.tool),
         })
     }
 
@@ -138,21 +149,25 @@ impl Entry {
         }
     }
 
-    /// Its keys by id and by time.
-    pub(crate) fn keys(&self) -> [Vec<u8>; 2] {
+    /// Its keys by id and by time, among all jobs and among those of its tool.
+    pub(crate) fn keys(&self) -> [Vec<u8>; 4] {
         let (id, age) = (
             job_id(&self.session_id, self.epoch, &self.name),
             self.time.age(),
         );
-        [
-            [&list(BY_ID, self.group)[..], &id, &age].concat(),
-            [&list(BY_TIME, self.group)[..], &age, &id].concat(),
-        ]
+        let by_id = |tool| [&list(BY_ID, self.group, tool)[..], &id, &age, &self.tool].concat();
+        let by_time = |tool| [&list(BY_TIME, self.group, tool)[..], &age, &id, &self.tool].concat();
+        let tool = Some(self.tool);
+        [by_id(None), by_time(None), by_id(tool), by_time(tool)]
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut key = KeyReader::new("a key of the job index", bytes);
-        let [order, group] = key.array()?;
+        let [mut order, group] = key.array()?;
+        if order > BY_TIME {
+            order -= OF_TOOL;
+            let _: ToolHash = key.array()?;
+        }
         let mut groups = JobGroup::OPEN
             .iter()
             .chain(JobGroup::ENDED)
@@ -166,6 +181,7 @@ impl Entry {
             epoch: key.number()?,
             name: inner_text(&mut key)?,
             time: time.map_or_else(|| read_age(&mut key), Ok)?,
+            tool: key.array()?,
         };
         key.end()?;
         Ok(entry)
@@ -183,12 +199,15 @@ pub(crate) fn mark(position: u64) -> Vec<u8> {
     [&[FORMAT][..], &number(position)].concat()
 }
 
-/// Length of a [`list`].
+/// Length of the order and the group in a [`list`].
 pub(crate) const LIST_BYTES: usize = 2;
 
-/// The prefix of a group's keys in one order.
-pub(crate) fn list(order: u8, group: JobGroup) -> [u8; LIST_BYTES] {
-    [order, group as u8]
+/// The prefix of a group's keys in one order, for all tools or for one.
+pub(crate) fn list(order: u8, group: JobGroup, tool: Option<ToolHash>) -> Vec<u8> {
+    match tool {
+        None => vec![order, group as u8],
+        Some(tool) => [&[order + OF_TOOL, group as u8][..], &tool].concat(),
+    }
 }
 
 /// The prefix of the [`job_id`]s of a session, or of one of its epochs.
@@ -233,17 +252,21 @@ mod tests {
                 time_ms: 1,
                 position: 2,
             },
+            tool: tool_hash("123456789"),
         };
         let id = &b"s\0\x01\0\0\0\0\0\0\0\0\0\x07a\0\0"[..];
         let age = &b"\xff\xff\xff\xff\xff\xff\xff\xfe\xff\xff\xff\xff\xff\xff\xff\xfd"[..];
+        let tool = &b"\xe3\x06\x92\x83"[..];
         assert_eq!(
             entry.keys(),
             [
-                [&[3, 4][..], id, age].concat(),
-                [&[4, 4][..], age, id].concat()
+                [&[3, 4][..], id, age, tool].concat(),
+                [&[4, 4][..], age, id, tool].concat(),
+                [&[5, 4][..], tool, id, age, tool].concat(),
+                [&[6, 4][..], tool, age, id, tool].concat()
             ]
         );
-        assert_eq!(mark(9), [1, 0, 0, 0, 0, 0, 0, 0, 9]);
+        assert_eq!(mark(9), [2, 0, 0, 0, 0, 0, 0, 0, 9]);
         for key in entry.keys() {
             assert_eq!(Entry::decode(&key).unwrap(), entry);
         }

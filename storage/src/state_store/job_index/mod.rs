@@ -1,4 +1,4 @@
-//! A local index of jobs by state, in the order of their ids and of their times. It is not part of the digest.
+//! A local index of jobs by state and by tool, in the order of their ids and of their times. It is not part of the digest.
 //!
 //! Each apply updates it in the batch of the rows, and moves its mark to the last event. Whatever else writes rows, such as an
 //! older release or the import of a base, leaves the mark behind. Then applies ignore the index, and readers must scan

@@ -8,7 +8,7 @@ use rocksdb::DBRawIterator;
 use snakepit_machine::{JobRow, Row, Rows as _};
 
 use super::{is_at, record};
-use crate::codec::keys::job_index::{self as keys, Entry, JobGroup, JobTime};
+use crate::codec::keys::job_index::{self as keys, Entry, JobGroup, JobTime, ToolHash};
 use crate::codec::keys::prefix_end;
 use crate::error::{rocksdb_error, rows_error};
 use crate::state_store::columns;
@@ -19,7 +19,10 @@ type IndexedJob = io::Result<(u64, Arc<JobRow>)>;
 
 /// The job index of a view. It contains all of the view's jobs.
 #[derive(Clone, Copy)]
-pub struct JobIndex<'a>(&'a StateView<'a>);
+pub struct JobIndex<'a> {
+    view: &'a StateView<'a>,
+    tool: Option<ToolHash>,
+}
 
 impl StateView<'_> {
     /// The job index, or `None` until [`StateStore::maintain_job_index`](crate::StateStore::maintain_job_index) has built it.
@@ -27,11 +30,20 @@ impl StateView<'_> {
         let (db, options) = self.reader();
         let is_complete = is_at(db, &options, self.chain_head()?.0)?
             && record(db, &options, keys::BUILD)?.is_none();
-        Ok(is_complete.then_some(JobIndex(self)))
+        Ok(is_complete.then_some(JobIndex {
+            view: self,
+            tool: None,
+        }))
     }
 }
 
 impl<'a> JobIndex<'a> {
+    /// The part with the jobs of one tool. In rare cases, it also has those of another.
+    pub fn of_tool(self, tool: &str) -> Self {
+        let tool = Some(keys::tool_hash(tool));
+        Self { tool, ..self }
+    }
+
     /// The jobs of some groups, in one session or in all, by session, epoch and name. They begin after the job with these
     /// three in `after`.
     pub fn by_id(
@@ -43,8 +55,9 @@ impl<'a> JobIndex<'a> {
         let scope = session_id.map_or_else(Vec::new, |id| keys::scope(id, None));
         let after = keys::job_id(after_id, epoch, name);
         let ranges = groups.iter().map(|group| {
-            let all = range_of(keys::BY_ID, *group, &scope);
-            all.start.max(range_of(keys::BY_ID, *group, &after).end)..all.end
+            let list = keys::list(keys::BY_ID, *group, self.tool);
+            let all = range_of(&list, &scope);
+            all.start.max(range_of(&list, &after).end)..all.end
         });
         self.merge(ranges.collect())
     }
@@ -56,7 +69,8 @@ impl<'a> JobIndex<'a> {
         times: Range<JobTime>,
     ) -> io::Result<impl Iterator<Item = IndexedJob> + use<'a>> {
         let ranges = groups.iter().map(|group| {
-            let after = |time: JobTime| range_of(keys::BY_TIME, *group, &time.age()).end;
+            let list = keys::list(keys::BY_TIME, *group, self.tool);
+            let after = |time: JobTime| range_of(&list, &time.age()).end;
             after(times.end)..after(times.start)
         });
         self.merge(ranges.collect())
@@ -66,7 +80,7 @@ impl<'a> JobIndex<'a> {
         self,
         ranges: Vec<Range<Vec<u8>>>,
     ) -> io::Result<impl Iterator<Item = IndexedJob> + use<'a>> {
-        let view = self.0;
+        let view = self.view;
         let lists = ranges.into_iter().filter(|range| !range.is_empty());
         let mut lists = lists
             .map(|range| seek(view, range))
@@ -111,9 +125,9 @@ pub(super) fn job_of(view: &StateView<'_>, entry: &Entry) -> io::Result<Option<A
     })
 }
 
-/// The keys of a group in one order that continue with `prefix`.
-pub(super) fn range_of(order: u8, group: JobGroup, prefix: &[u8]) -> Range<Vec<u8>> {
-    let start = [&keys::list(order, group)[..], prefix].concat();
+/// The keys of a list that continue with `prefix`.
+pub(super) fn range_of(list: &[u8], prefix: &[u8]) -> Range<Vec<u8>> {
+    let start = [list, prefix].concat();
     // No order is the highest byte, so there is an end.
     let end = prefix_end(&start).unwrap_or_default();
     start..end

@@ -44,7 +44,7 @@ fn build(db: &StateDb, jobs_max: usize) -> io::Result<()> {
             batch.put_cf(column, key, []);
         }
         match entries.last().map(Entry::keys) {
-            Some([by_id, _]) => batch.put_cf(column, [keys::BUILD], by_id),
+            Some([by_id, ..]) => batch.put_cf(column, [keys::BUILD], by_id),
             None => batch.delete_cf(column, [keys::BUILD]),
         }
     }
@@ -91,7 +91,8 @@ fn remove_cleared(db: &StateDb, jobs_max: usize) -> io::Result<bool> {
         last = cleared.to_vec();
         let resume = pending.value().unwrap_or_default();
         for group in JobGroup::ENDED {
-            let all = range_of(keys::BY_ID, *group, keys::cleared_scope(cleared)?);
+            let list = keys::list(keys::BY_ID, *group, None);
+            let all = range_of(&list, keys::cleared_scope(cleared)?);
             let mut entries = seek(&view, all.start.max(resume.to_vec())..all.end)?;
             while let Some(key) = current_key(&entries)? {
                 if budget == 0 {

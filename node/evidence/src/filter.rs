@@ -4,7 +4,8 @@ use snakepit_client::sender_filter::{call_passes, event_passes};
 use snakepit_machine::{Event, EventCall, Payload, glob};
 use snakepit_proto::cluster::EventFilter;
 
-use crate::log::{EventLog, decode};
+use crate::job_tools::{JobTools, submit_of};
+use crate::log::EventLog;
 
 /// Reject a filter that no event can match because of a mistake.
 ///
@@ -68,29 +69,23 @@ pub(crate) fn can_match_calls(filter: &EventFilter) -> bool {
     filter.variable.is_empty() && (filter.events.is_empty() || filter.events.iter().any(is_call))
 }
 
-/// Like [`selects`], but an answer also counts as an event of the tool that has asked for it.
+/// Like [`selects`], but all events of a job count as events of its tool. `jobs` belongs to one search.
 pub(crate) fn selects_in(
     log: &impl EventLog,
+    jobs: &mut JobTools,
     session: &str,
     filter: &EventFilter,
     event: &Event,
 ) -> bool {
-    if let Payload::JobAnswered(answer) = &event.payload
-        && !filter.tool.is_empty()
-    {
-        let any_tool = EventFilter {
-            tool: String::new(),
-            ..filter.clone()
-        };
-        // If the question is in an unreachable archive, one answer too many is better than a missing one.
-        let asking_tool = || {
-            let events = log.read_session(&event.session_id, answer.question).ok()?;
-            Some(decode(events.first()?).ok()?.cause.tool)
-        };
-        if selects(session, &any_tool, event)
-            && asking_tool().is_none_or(|tool| tool == filter.tool)
-        {
-            return true;
+    if !filter.tool.is_empty() {
+        jobs.note(&filter.tool, event);
+        if let Some(submitted) = submit_of(&event.payload) {
+            let any_tool = EventFilter {
+                tool: String::new(),
+                ..filter.clone()
+            };
+            return selects(session, &any_tool, event)
+                && (event.cause.tool == filter.tool || jobs.is_of(log, &filter.tool, submitted));
         }
     }
     selects(session, filter, event)

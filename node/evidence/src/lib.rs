@@ -3,7 +3,7 @@
 //! | Module | |
 //! |---|---|
 //! | `event`, `payload` | events as table rows and as JSON |
-//! | `selection`, `newest`, `filter`, `log`, `session_calls` | which events to read, and where |
+//! | `selection`, `newest`, `filter`, `job_tools`, `log`, `session_calls` | which events to read, and where |
 //! | `source` | events of a running cluster, a stopped node or a backup |
 //! | `bases` | states from which a replay can begin |
 //! | `journal`, `writes`, `state`, `diff` | what the events say about a tool call, a variable, or a moment |
@@ -20,6 +20,7 @@ pub mod diff;
 pub mod event;
 pub mod export;
 pub mod filter;
+mod job_tools;
 pub mod journal;
 pub mod log;
 pub mod newest;

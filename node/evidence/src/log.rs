@@ -21,6 +21,8 @@ pub trait EventLog {
     fn last_at(&self, time_ms: u64) -> io::Result<u64>;
     /// Read events of the whole log.
     fn read(&self, from: u64) -> io::Result<Vec<StoredEvent>>;
+    /// Read the event at a position, if there is one.
+    fn read_one(&self, position: u64) -> io::Result<Option<StoredEvent>>;
     /// Read events of a session.
     fn read_session(&self, id: &str, from: u64) -> io::Result<Vec<StoredEvent>>;
     /// Read events of a tool call.
@@ -42,6 +44,10 @@ impl EventLog for StateStore {
 
     fn read(&self, from: u64) -> io::Result<Vec<StoredEvent>> {
         self.events(from, READ_EVENTS, READ_BYTES)
+    }
+
+    fn read_one(&self, position: u64) -> io::Result<Option<StoredEvent>> {
+        self.event(position).map(Some)
     }
 
     fn read_session(&self, id: &str, from: u64) -> io::Result<Vec<StoredEvent>> {
@@ -68,6 +74,10 @@ impl EventLog for Backup {
 
     fn read(&self, from: u64) -> io::Result<Vec<StoredEvent>> {
         self.events(from, READ_EVENTS, READ_BYTES)
+    }
+
+    fn read_one(&self, position: u64) -> io::Result<Option<StoredEvent>> {
+        Ok(self.events(position, 1, READ_BYTES)?.pop())
     }
 
     fn read_session(&self, id: &str, from: u64) -> io::Result<Vec<StoredEvent>> {

@@ -5,6 +5,7 @@ use std::io;
 use snakepit_proto::cluster::ReadEventsRequest;
 use snakepit_storage::{StateStore, StoredEvent};
 
+use crate::job_tools::JobTools;
 use crate::log::decode;
 use crate::selection::includes_calls;
 use crate::{filter, session_calls};
@@ -68,6 +69,7 @@ pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Foun
         _ => SESSION_EVENTS_MAX,
     };
     let (mut found, mut count, mut bytes) = (Found::default(), 0, 0);
+    let mut jobs = JobTools::default();
     while to >= first {
         // One more event shows whether the search is complete.
         let wanted = match filter::is_open(&filter) {
@@ -94,7 +96,7 @@ pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Foun
             }
             count += 1;
             bytes += stored.bytes.len();
-            if filter::selects_in(state, session, &filter, &event) {
+            if filter::selects_in(state, &mut jobs, session, &filter, &event) {
                 found.events.push(stored);
             }
         }

@@ -6,6 +6,7 @@ use snakepit_proto::cluster::{EventFilter, ReadEventsRequest};
 use snakepit_storage::StoredEvent;
 
 use crate::filter;
+use crate::job_tools::JobTools;
 use crate::log::{EventLog, decode};
 
 /// The part of the log to read. Events of a session or a call are found with an index.
@@ -30,6 +31,7 @@ pub fn includes_calls(request: &ReadEventsRequest) -> bool {
 pub struct Selection {
     source: LogPart,
     filter: EventFilter,
+    jobs: JobTools,
     /// First position that was not read yet.
     next: u64,
     /// Last position to read.
@@ -66,6 +68,7 @@ impl Selection {
                 LogPart::Log
             },
             filter: event_filter,
+            jobs: JobTools::default(),
             next: request.from_position.max(1),
             to: or_unlimited(request.to_position),
             remaining: or_unlimited(request.limit),
@@ -117,7 +120,7 @@ impl Selection {
             for event in events {
                 let decoded = decode(&event)?;
                 self.is_too_late = (1..=decoded.time_ms).contains(&self.filter.until_ms);
-                if filter::selects_in(log, session, &self.filter, &decoded) {
+                if filter::selects_in(log, &mut self.jobs, session, &self.filter, &decoded) {
                     matching.push(event);
                 }
             }

@@ -168,6 +168,25 @@ def test_doctor_names_the_questions_that_no_user_can_answer(office):
     assert {job: job in report for job in expected} == expected
 
 
+def test_a_search_by_tool_shows_who_has_stopped_a_job(office):
+    session = office.client("web/ann").create_session(new_id())
+    job = session.submit("refund", by=["web/staff-*"])
+    question_of(job)
+    office.client("ops/bob").job(job.id).stop()
+    nodes.state_at_end(job)
+    with office.client("ops") as client:
+        of_job = [it.position for it in client.log(session=session.id) if it.kind.startswith("Job")]
+        [stop] = client.log(session=session.id, events=["JobStopRequested"])
+        for start in (1, stop.position):
+            found = client.log(session=session.id, tool="refund", start=start)
+            assert [it.position for it in found if it.kind.startswith("Job")] == [
+                n for n in of_job if n >= start
+            ]
+            assert not list(client.log(session=session.id, tool="band", start=start))
+    lines = office.cli("ops", "log", "replay", "--tool", "refund", "--from", str(stop.position)).splitlines()
+    assert [line for line in lines if "JobStopRequested" in line and "ops/bob" in line]
+
+
 def test_logs_and_receipts_name_the_approver(office, tmp_path):
     session = office.client("web/ann").create_session(new_id())
     job = session.submit("refund", by=["web/staff-*"])

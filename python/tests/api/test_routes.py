@@ -74,8 +74,11 @@ def test_the_rights_of_each_route(api, nodes):
     assert lines == [line for line in RIGHTS.read_text().splitlines() if not line.startswith("#")]
 
 
-def fields(schema, path, schemas):
-    """One line for each field in a schema, with its type."""
+def fields(schema, path, schemas, *, is_response):
+    """One line for each field in a schema, with its type.
+
+    An enum in a response is one line too, which disappears if it grows: generated clients reject new values.
+    """
     if "$ref" in schema:
         name = schema["$ref"].rpartition("/")[2]
         # It was recorded under a name with which Java clients did not compile.
@@ -86,11 +89,16 @@ def fields(schema, path, schemas):
     yield from (
         f"{path}: {kind}" for kind in ([kinds] if isinstance(kinds, str) else kinds) if kind != "null"
     )
+    values = [
+        value for it in [schema, *schema.get("oneOf", [])] for value in it.get("enum", [it.get("const")])
+    ]
+    if is_response and (values := sorted(str(value) for value in values if value is not None)):
+        yield f"{path} is one of {', '.join(values)}"
     parts = [(f"{path}.{name}", part) for name, part in schema.get("properties", {}).items()]
     parts += [(f"{path}[]", schema.get(key)) for key in ("items", "additionalProperties")]
     for inner, part in parts + [(path, part) for part in schema.get("anyOf", [])]:
         if isinstance(part, dict):
-            yield from fields(part, inner, schemas)
+            yield from fields(part, inner, schemas, is_response=is_response)
 
 
 def test_integers_have_standard_formats(api):
@@ -100,7 +108,12 @@ def test_integers_have_standard_formats(api):
 
 
 def test_recorded_names_stay(api):
-    description, today = api("GET openapi.json"), set()
+    description = api("GET openapi.json")
+    schemas = description["components"]["schemas"]
+    # Any route can respond with a problem.
+    today = {
+        line for line in fields(schemas["Problem"], "Problem", schemas, is_response=True) if " is " in line
+    }
     for line, operation in operations(description).items():
         required = [p["name"] for p in operation["parameters"] if p.get("required")]
         today.add(f"{line} is {operation['operationId']}({', '.join(required)})")
@@ -109,7 +122,9 @@ def test_recorded_names_stay(api):
             for content in message.get("content", {}).values():
                 parts[name] = content.get("x-message", content["schema"])
         for name, schema in parts.items():
-            today.update(fields(schema, f"{line} {name}", description["components"]["schemas"]))
+            today.update(
+                fields(schema, f"{line} {name}", schemas, is_response=name in operation["responses"])
+            )
     assert [line for line in _recorded("http.txt", today) if line not in today] == []
 
 

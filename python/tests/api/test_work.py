@@ -35,6 +35,14 @@ def test_a_stream_says_how_it_has_ended(api):
     assert (value.data, end.event, end.data["kind"]) == ("one\n\nevent: end\n", "problem", "tool")
 
 
+def test_a_new_kind_of_risk_is_sent_as_one_that_old_clients_know(api, session):
+    job = session("POST submit/fail")
+    assert api("GET job", **job, wait_ms=30_000)["state"] == "failed"
+    [item] = session("POST jobs/retry", state="failed", dry_run=True)["items"]
+    for response in (item, api("GET job/retry/plan", **job), api("POST job/retry", **job)):
+        assert [(it["kind"], it["precise_kind"]) for it in response["risks"]] == [("repeat", "effect")]
+
+
 def test_a_job_is_cancelled_retried_and_followed(api, nodes, session, tmp_path):
     until = tmp_path / "go"
     job = session("POST submit/halves", {"until": str(until)}, delay_ms=3_600_000)

@@ -6,6 +6,9 @@ use snakepit_proto::session;
 
 use super::non_default;
 
+/// The kinds of risk in 0.8.0. A client that was generated from its OpenAPI document crashes on any other.
+const SENT_KINDS: [&str; 4] = ["repeat", "parent", "child", "wait"];
+
 #[derive(Serialize, JsonSchema)]
 pub(super) struct RetryPlan {
     /// The number of the entry that `from_step` stands for.
@@ -18,9 +21,12 @@ pub(super) struct RetryPlan {
 
 #[derive(Clone, Serialize, JsonSchema)]
 pub(super) struct RetryRisk {
-    /// A success can repeat, a parent has moved on, a child stays open, a wait starts again, later work may have superseded the job, or it isn't safe to repeat.
+    /// An effect can repeat, a parent has moved on, a child stays open, or a wait starts again. `superseded` and `effect` are sent as `repeat`.
     #[schemars(extend("enum" = ["repeat", "parent", "child", "wait", "superseded", "effect"]))]
     kind: String,
+    /// Only if `kind` stands for a newer one: `superseded` if later work may have superseded the job, or `effect` if it isn't safe to repeat. Later releases may add others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    precise_kind: Option<String>,
     /// The id of that parent, child or later job.
     job: Option<String>,
     message: String,
@@ -43,10 +49,17 @@ impl From<session::RetryPlan> for RetryPlan {
             name: step.name,
             outcome: non_default(step.outcome),
         });
-        let risks = plan.risks.into_iter().map(|risk| RetryRisk {
-            kind: risk.kind,
-            job: non_default(risk.job),
-            message: risk.message,
+        let risks = plan.risks.into_iter().map(|risk| {
+            let (kind, precise_kind) = match SENT_KINDS.contains(&&*risk.kind) {
+                true => (risk.kind, None),
+                false => ("repeat".to_owned(), Some(risk.kind)),
+            };
+            RetryRisk {
+                kind,
+                precise_kind,
+                job: non_default(risk.job),
+                message: risk.message,
+            }
         });
         Self {
             risks: risks.collect(),

@@ -106,11 +106,16 @@ def test_the_table_follows_the_log(
                 node.start()
                 wait_until(functools.partial(is_serving, node))
 
+    # A restart doesn't wait for a long query, and so doesn't block the readers behind it.
+    with postgres.transaction("SELECT count(*) FROM orders"), running() as shows:
+        write("order-1", "during a query")
+        shows({"order-1": "during a query", "order-2": "new"})
+
     kept = write("order-1", "paid")
     write("order-2", "undone")
     with running() as shows:
         shows({"order-1": "paid", "order-2": "undone"})
-        assert postgres.query("SELECT count(*) FROM order_changes WHERE session = 'order-1'") == "5\n"
+        assert postgres.query("SELECT count(*) FROM order_changes WHERE session = 'order-1'") == "6\n"
         restore(kept)
         shows({"order-1": "paid", "order-2": "new"})
         kept = write("order-1", "shipped")

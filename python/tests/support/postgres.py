@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import signal
 import subprocess
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -46,6 +48,16 @@ class Postgres:
     def query(self, sql: str) -> str:
         command = [str(self._programs / "psql"), "-XAt", "-h", self.folder, "-Upostgres", "-c", sql]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
+
+    @contextlib.contextmanager
+    def transaction(self, sql: str) -> Iterator[None]:
+        """Run a query that returns a row, and hold its locks."""
+        command = [str(self._programs / "psql"), "-qXAt", "-h", self.folder, "-Upostgres"]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
+            assert client.stdout is not None
+            print(f"BEGIN; {sql};", file=client.stdin, flush=True)
+            assert client.stdout.readline()
+            yield
 
     def _start(self) -> None:
         command = [str(self._programs / "postgres"), "-Ddata", "-F", "-k", self.folder, "--listen_addresses="]

@@ -103,6 +103,10 @@ class Running(Protocol):
         """The requests of `Session.wait_for`, as `Steps`. Only for jobs."""
         ...
 
+    def note_loss(self, message: str, subject: str) -> None:
+        """Show a warning on the job, unless it has one that begins with this subject. Only for jobs."""
+        ...
+
     def check_subject(self, request: object) -> None:
         """Warn if a request takes work from a sealed session to one outside its subject."""
         ...

@@ -1,16 +1,25 @@
-"""A table of Polars arrives equal, or with a warning."""
+"""A table of Polars arrives equal, or with a warning. An argument has its JSON's cells."""
 
 import datetime as dt
+import os
 from collections.abc import Iterator
 from typing import Any
 
+import pandas as pd
 import polars as pl
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from polars.testing import assert_frame_equal, assert_series_equal
 
+from snakepit.errors import Invalid
+from tests.support import json_tables
+from tests.support.arguments import received
+from tests.support.json_tables import ID, LAYOUTS, has_cells
 from tests.support.tables import OTHERS, RESULTS, Paths
+
+# Jobs repeat the warnings that these tests take from the log.
+pytestmark = pytest.mark.filterwarnings("ignore:a table in:RuntimeWarning")
 
 SMALL = st.integers(-9, 9)
 MOMENTS = st.datetimes(dt.datetime(1950, 1, 1), dt.datetime(2100, 1, 1))
@@ -73,3 +82,76 @@ def test_warning_names_only_changed_columns(paths: dict[Any, Paths], path: str) 
     trip = paths[pl.DataFrame].send(path, frame)
     assert_frame_equal(trip.arrived, frame.cast({"day": pl.String}))
     assert "as JSON: column 'day'; hint" in trip.warnings[0]
+
+
+def guessed(sent: Any) -> Any:
+    try:
+        return pl.DataFrame(sent)
+    except Exception:
+        return pl.DataFrame({"rejected": [1]})
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("mixed", [False, True])
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_every_cell_arrives_and_right_dtypes_stay(layout: str, mixed: bool) -> None:
+    for number in range(int(os.environ.get("SNAKEPIT_ROUNDS", "30"))):
+        table = json_tables.columns(json_tables.generator(number), mixed=mixed)
+        sent = LAYOUTS[layout](table)
+        before = guessed(sent) if layout in ("columns", "records", "sparse records") else None
+        was_right = before is not None and has_cells(before, table, layout)
+        try:
+            arrived = received(pl.DataFrame, sent)
+        except Invalid as error:
+            message = str(error)
+            assert (mixed, was_right, "the column '" in message) == (True, False, True), (number, message)
+            continue
+        assert has_cells(arrived, table, layout), number
+        assert not was_right or arrived.schema == before.schema, number
+
+
+@pytest.mark.parametrize("count", [1, 100, 6000])
+@pytest.mark.parametrize(("usual", "last"), [(10, 19.99), (None, "late"), ([1], [2.5]), ({"a": 1}, {"b": 2})])
+def test_a_late_cell_widens_its_column(usual: Any, last: Any, count: int) -> None:
+    table = {"price": [usual] * count + [last]}
+    for layout in ("columns", "sparse records"):
+        assert has_cells(received(pl.DataFrame, LAYOUTS[layout](table)), table)
+    assert has_cells(received(pl.Series, table["price"]).to_frame("price"), table)
+
+
+@pytest.mark.parametrize("count", [1, 6000])
+@pytest.mark.parametrize(
+    ("usual", "last"), [(7, "7"), ("a", 1), (7, True), (0.5, ID), (True, 2), (7, 2**130 + 1)]
+)
+def test_a_column_without_a_dtype_is_rejected(usual: Any, last: Any, count: int) -> None:
+    table = {"fine": [1] * (count + 1), "price": [usual] * count + [last]}
+    for layout in ("columns", "records"):
+        with pytest.raises(Invalid, match="the column 'price' has values that no single dtype can hold"):
+            received(pl.DataFrame, LAYOUTS[layout](table))
+
+
+def test_a_result_without_a_dtype_is_reported(paths: dict[Any, Paths]) -> None:
+    trip = paths[pl.DataFrame].send("call", pd.DataFrame({"fine": [1, 2], "code": [7, "a"]}))
+    assert trip.arrived["fine"].to_list() == [1, 2]
+    [warning] = trip.warnings
+    assert "the result of give changes its values or dtypes as JSON: column 'code';" in warning
+
+
+def test_undocumented_layouts_that_were_right_stay() -> None:
+    for sent in ([1, 2, 3], [], {}, {"a": 1, "b": "x"}, {"a": [1, 2], "b": 5}, [{"a": 1}, None], {"a": []}):
+        assert_frame_equal(received(pl.DataFrame, sent), pl.DataFrame(sent))
+    for kind in (pl.DataFrame, pl.Series):
+        with pytest.raises(Invalid, match="it is text"):
+            received(kind, "a,b")
+
+
+@pytest.mark.parametrize("path", ["argument", "nested argument", "job argument", "call", "job", "item"])
+def test_each_library_reads_the_tables_of_the_other(paths: dict[Any, Paths], path: str) -> None:
+    table = {"id": [ID, None] * 1500, "name": ["a", None] * 1500, "price": [10, 19.99] * 1500}
+    of_pandas = pd.DataFrame(table | {"id": pd.array(table["id"], "Int64")})
+    for sent in (of_pandas, of_pandas.set_axis([0] * 3000)):
+        assert has_cells(paths[pl.DataFrame].send(path, sent).arrived, table)
+    assert paths[pl.Series].send(path, of_pandas["id"]).arrived.to_list() == table["id"]
+    to_pandas = Paths(pd.DataFrame)
+    with to_pandas.client:
+        assert has_cells(to_pandas.send(path, pl.DataFrame(table, strict=False)).arrived, table)

@@ -2,6 +2,8 @@
 
 import base64
 import datetime as dt
+import json
+import pickle
 import zlib
 from collections.abc import Iterator
 from decimal import Decimal
@@ -15,9 +17,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from snakepit import Session, testing, tool
+from snakepit import Session, durable, step, testing, tool, workflow
+from snakepit._tools import _table_changes
 from snakepit._values import _table_types
+from tests.support.json_tables import ID
 from tests.support.tables import OTHERS, RESULTS, Paths, table_warnings
+
+# Jobs repeat the warnings that these tests take from the log.
+pytestmark = pytest.mark.filterwarnings("ignore:a table in:RuntimeWarning")
 
 MOMENTS = st.datetimes(dt.datetime(1950, 1, 1), dt.datetime(2100, 1, 1))
 TEXTS = st.sampled_from(["90210", "007", "NaT", "null", "true", "2026-01-01", "1.5"]) | st.text(max_size=3)
@@ -170,6 +177,8 @@ HARD_FRAMES |= {
     if name not in ("null first", "maps", "embeddings", "bytes", "kinds of missing")
 }
 HARD_FRAMES |= {
+    "one level of rows": pd.DataFrame({"x": [1, 2]}, pd.MultiIndex.from_arrays([["a", "b"]], names=["key"])),
+    "one level of columns": pd.DataFrame([[1, 2]], columns=pd.MultiIndex.from_arrays([[3, 4]])),
     "numbered columns": pd.DataFrame(np.eye(2)),
     "levels of columns": pd.DataFrame(np.eye(2), TIMES, pd.MultiIndex.from_product([["a"], [1, 2]])),
 }
@@ -288,3 +297,109 @@ def test_warning_names_no_column_of_a_sealed_session() -> None:
         client.create_session("sealed:ada", subject="ada").submit(visits).result()
     [warning] = warnings
     assert "column 0, the labels" in warning
+
+
+@pytest.mark.parametrize("path", ["argument", "nested argument", "step"])
+def test_multi_index_with_one_level_arrives(frames: Paths, path: str) -> None:
+    for name in ("one level of rows", "one level of columns"):
+        trip = frames.send(path, HARD_FRAMES[name])
+        assert_equal(trip.arrived, HARD_FRAMES[name])
+        assert not trip.warnings
+
+
+USERS = pd.DataFrame({"id": pd.array([ID, None]), "day": pd.to_datetime(["2027-01-04", None])})
+
+
+@step
+def load_users() -> pd.DataFrame:
+    return USERS
+
+
+@step
+def stream_users() -> Iterator[pd.DataFrame]:
+    yield USERS
+
+
+@tool
+def users() -> pd.DataFrame:
+    return USERS
+
+
+@workflow
+def waits_after_a_step(session: Session) -> None:
+    load_users()
+    session.submit(users).result()
+    load_users()
+
+
+@durable
+def runs_a_step() -> None:
+    load_users()
+
+
+@durable
+def streams_a_step() -> None:
+    list(stream_users())
+
+
+@durable
+def yields_users() -> Iterator[pd.DataFrame]:
+    yield USERS
+
+
+@pytest.mark.parametrize(
+    ("function", "expected"),
+    [
+        (waits_after_a_step, ["load_users changes", "users, which a job receives, changes"]),
+        (runs_a_step, ["load_users changes its values or dtypes as JSON: column 'id', column 'day'"]),
+        (streams_a_step, ["stream_users arrives as a dict"]),
+        (yields_users, ["an item of the job yields_users changes"]),
+    ],
+)
+def test_a_job_and_its_unit_test_show_a_changed_table(function: Any, expected: list[str]) -> None:
+    with testing.connect([function, users]) as client:
+        # The log has each warning only once per process, but every job needs it.
+        for session in map(client.create_session, "ab"):
+            with pytest.warns(RuntimeWarning, match="a table in "):
+                (job := session.submit(function)).result()
+            warnings = job.status().reason.split("warning: ")[1:]
+            assert len(warnings) == len(expected)
+            assert all(map(str.__contains__, warnings, expected)), warnings
+
+
+def test_a_step_keeps_a_table_with_very_large_labels(frames: Paths) -> None:
+    trip = frames.send("step", pd.DataFrame({"x": [1]}, [8944500102198304826123]))
+    assert trip.arrived.index.tolist() == ["8944500102198304826123"]
+    assert "the labels" in trip.warnings[0]
+
+
+def test_columns_that_were_strings_are_announced_once(
+    frames: Paths, caplog: pytest.LogCaptureFixture
+) -> None:
+    plain = pd.DataFrame({"amount": [70], "ratio": [0.5], "name": ["a"], "paid": [True], "tags": [["a"]]})
+    typed = plain.assign(sold_on=dt.date(2027, 1, 4), price=Decimal(1), size=pd.Categorical(["s"]))
+    _table_changes._log.cache_clear()
+    for frames.table in (plain, typed, typed):
+        frames.client.call("give")
+        frames._paths["call"]()
+    [message] = caplog.messages
+    assert "plain strings and numbers: column 'sold_on', column 'price', column 'size'; hint" in message
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("path", ["call", "job", "argument", "nested argument"])
+@pytest.mark.parametrize("count", [3, 300])
+def test_programs_can_work_with_a_restored_table(frames: Paths, path: str, count: int) -> None:
+    kinds = ([1, 2], [0.5, None], pd.array([ID, None]), ["a", "b"])
+    table = pd.DataFrame({f"c{n}": kinds[n % 4] for n in range(count)} | {"day": [dt.date(2027, 1, 4)] * 2})
+    arrived = frames.send(path, table).arrived
+    arrived["total"] = arrived["c0"] + arrived["c1"]
+    arrived.loc[0, "c0"] = 5
+    arrived.insert(0, "first", 1)
+    assert arrived[arrived.c0 == 5].total.tolist() == [1.5]
+    assert arrived.groupby("day").c0.sum().tolist() == [7]
+    assert arrived.reset_index().merge(arrived[["c0"]]).shape == (2, count + 4)
+    assert_equal(pickle.loads(pickle.dumps(arrived)), arrived)
+    assert json.loads(arrived.astype({"day": str}).to_json(orient="records"))[0]["day"] == "2027-01-04"
+    assert str(ID) in arrived.to_csv()
+    assert pa.Table.from_pandas(arrived)["c2"].to_pylist() == [ID, None]

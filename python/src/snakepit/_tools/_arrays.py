@@ -4,34 +4,31 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import re
 import sys
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
-from snakepit._running import current, workflow_body
-from snakepit._tools import _table_changes
+from snakepit._tools import _table_changes, _table_json, _table_readers
 from snakepit._tools._conversion import Reader, checked, first_of, map_parts
+from snakepit._tools._table_readers import Role
 from snakepit._tools._types import Type, parse
 from snakepit._values import _encoding, _table_types
 from snakepit._values._argument_types import EACH, TypedList, TypedMap
 from snakepit._values._arrays import DTYPES
 from snakepit._values._tables import TIGHT
 
-_WHOLE: Final = re.compile(r"0|-?[1-9]\d*", re.ASCII)
 
-
-def maker_of(parsed: Type) -> Reader | None:
+def maker_of(parsed: Type, role: Role = "argument") -> Reader | None:
     """The function that creates an array, a tensor, or a table of pandas or polars; None for other types."""
     if parsed.name in _table_types.NAMES:
-        return checked(parsed.origin, functools.partial(_table, parsed.name))
+        return checked(parsed.origin, functools.partial(_table, role, parsed.name))
     make = {"numpy.ndarray": _array, "torch.Tensor": _tensor}.get(parsed.name)
     return make and checked(parsed.origin, make)
 
 
 def has_tables(parsed: Type) -> bool:
     """Whether a type has a table of pandas or polars at any depth."""
-    return any(one.name in _table_types.NAMES for one in parsed.within(skipping="model"))
+    return any(one.name in _table_types.NAMES for one in parsed.within())
 
 
 def is_table_at(types: list[Type], sent: Any, path: _table_types.Path) -> bool:
@@ -59,10 +56,20 @@ def check_tables(value: object, decode: Callable[[], Any], source: str, types: s
             sent = TypedMap(sent) if isinstance(sent, dict) else TypedList(sent)
             sent.types = _encoding.decode_json(types.encode())
         for path, table in tables:
-            arrived = _table(_table_types.name_of(table), _table_types.at(sent, path))
+            with _table_readers.reading(""):
+                arrived = _table("outgoing", _table_types.name_of(table), _table_types.at(sent, path))
             _table_changes.compare(table, arrived, source)
     except Exception:
         _table_changes.warn_of_all(source)
+
+
+def is_table_of(value: Any, sent: Any) -> bool:
+    """Whether a value is the table that is read from this JSON. Its own JSON can differ, as NaN does."""
+    if not (name := _table_types.name_of(value)):
+        return False
+    with contextlib.suppress(Exception), _table_readers.reading(""):
+        return any(value.equals(_table(role, name, sent)) for role in ("result", "outgoing"))
+    return False
 
 
 def dtype_of(parsed: Type) -> Any:
@@ -137,6 +144,19 @@ def at_arrays(
     return value
 
 
+def at_tables(parsed: Type, value: Any, read: Callable[[Type, Any], Any]) -> Any:
+    """A value of JSON in which the parts that stand for tables are converted."""
+    if not isinstance(value, (list, dict)):
+        return value
+    if tables := [one for one in parsed.choices if one.name in _table_types.NAMES]:
+        return first_of(*(functools.partial(read, one) for one in tables))(value)
+    for choice in filter(has_tables, parsed.choices):
+        if choice.root is not None:
+            return at_tables(choice.root, value, read)
+        value = map_parts(value, lambda key, item: at_tables(choice.at(key), item, read))  # noqa: B023
+    return value
+
+
 def with_dtypes(parsed: Type, value: Any, dtypes: Any) -> Any:
     """A value of JSON in which the lists that stand for arrays have the dtypes of their sender."""
 
@@ -189,70 +209,46 @@ def _is_plain(table: Any) -> bool:
     )
 
 
-def _table(name: str, value: Any) -> Any:
+def _table(role: Role, name: str, value: Any) -> Any:
     """Create a table. That of a typed result has a description, unless its worker is older."""
-    described = getattr(value, "types", None)
-    if not isinstance(described, _table_types.Described):
-        return _from_form(name, value)
-    form, source = dict(value) if isinstance(value, dict) else list(value), described.source
-    if described.table["type"] != name:
-        return _from_form(name, form)
+    types = getattr(value, "types", None)
+    if isinstance(types, _table_types.Described):
+        return _described_table(name, dict(value) if isinstance(value, dict) else list(value), *types)
+    # An entire argument from pandas has its types.
+    if types and name == "pandas.Index":
+        return _labels(value, types["index_levels"])
+    if types and name.startswith("pandas") and isinstance(value, dict):
+        if name == "pandas.DataFrame":
+            return _create_typed(value, types)
+        return _create_typed(value if value.keys() == TIGHT else {None: dict(value)}, types).iloc[:, 0]
+    return _table_readers.read(role, name, value)
+
+
+def _described_table(name: str, form: Any, described: dict[str, Any], source: str) -> Any:
+    def read(source: str) -> Any:
+        with _table_readers.reading(source):
+            return _table_readers.read("result", name, form)
+
+    if described["type"] != name:
+        return read(source)
     if name.startswith("polars"):
-        table = _from_form(name, form)
-        _table_changes.compare_dtypes(described.table["dtypes"], table, source)
+        table = read(source)
+        _table_changes.compare_dtypes(described["dtypes"], table, source)
         return table
     try:
-        table, changed = _table_types.restore(form, described.table)
+        table, changed = _table_types.restore(form, described)
     except Exception:
         _table_changes.warn_of_all(source)
-        return _from_form(name, form)
+        return read("")
     _table_changes.warn(table, changed, source)
-    if workflow_body.get() is None and ((call := current.get()) is None or call.job is None):
+    if not _table_readers.is_in_job():
+        _table_changes.announce(table, _table_types.unlike_json(described), source)
         return table
     # A job may have passed this table to a step before, whose stored result is found by its arguments.
-    as_before = _from_form(name, form)
+    as_before = read("")
     with contextlib.suppress(Exception):
         _table_changes.compare(table, as_before, f"{source}, which a job receives,")
     return as_before
-
-
-def _from_form(name: str, value: Any) -> Any:
-    library, _, kind = name.partition(".")
-    if library == "polars":
-        return getattr(sys.modules[library], kind)(value)
-    return {"DataFrame": _frame, "Series": _series, "Index": _index}[kind](value)
-
-
-def _index(value: Any) -> Any:
-    types = getattr(value, "types", None)
-    return _labels(value, types["index_levels"]) if types else sys.modules["pandas"].Index(value)
-
-
-def _series(value: Any) -> Any:
-    if not isinstance(value, dict):
-        return sys.modules["pandas"].Series(value)
-    types = getattr(value, "types", None)
-    return _create(value if value.keys() == TIGHT else {None: dict(value)}, types).iloc[:, 0]
-
-
-def _frame(value: Any) -> Any:
-    if not isinstance(value, dict):
-        return sys.modules["pandas"].DataFrame(value)
-    return _create(value, getattr(value, "types", None))
-
-
-def _create(value: dict[Any, Any], types: dict[str, Any] | None) -> Any:
-    """Create a frame from its form."""
-    pandas = sys.modules["pandas"]
-    if types is not None:
-        return _create_typed(value, types)
-    if value.keys() == TIGHT:
-        return pandas.DataFrame.from_dict(value, orient="tight")
-    frame = pandas.DataFrame(value)
-    if all(isinstance(label, str) and _WHOLE.fullmatch(label) for label in frame.index):
-        # The keys of a map are text, but rows usually have numbers.
-        frame.index = frame.index.astype("int64")
-    return frame
 
 
 def _create_typed(value: dict[Any, Any], types: dict[str, Any]) -> Any:
@@ -277,12 +273,13 @@ def _create_typed(value: dict[Any, Any], types: dict[str, Any]) -> Any:
 def _labels(labels: list[Any], levels: list[Any]) -> Any:
     pandas = sys.modules["pandas"]
     names = [_hashable(name) for name, _ in levels]
-    by_level = [labels] if len(levels) == 1 else [[label[n] for label in labels] for n in range(len(levels))]
+    is_multi = len(levels) > 1 or _table_json.has_one_level(labels)
+    by_level = [[label[n] for label in labels] for n in range(len(levels))] if is_multi else [labels]
     columns = [
         _typed(pandas.Series(column, dtype=object), level_type)
         for column, (_, level_type) in zip(by_level, levels, strict=True)
     ]
-    if len(columns) == 1:
+    if not is_multi:
         return pandas.Index(columns[0], name=names[0])
     return pandas.MultiIndex.from_arrays(columns, names=names)
 

@@ -134,7 +134,11 @@ class Readers:
         return read
 
     def _validator(self, parsed: Type, owner: Any, **options: Any) -> _validators.Validator:
-        return _validators.Validator(parsed, owner, None if self._basic else self._array, **options)
+        return _validators.Validator(parsed, owner, None if self._basic else self._library_reader, **options)
+
+    def _library_reader(self, parsed: Type) -> Reader:
+        """The reader of an array or a table, which pydantic can't create."""
+        return self._array(parsed) if parsed.kind == "array" else self._constructor(parsed) or unchanged
 
     def _annotated(self, parsed: Type) -> Reader | None:
         inner = parsed.args[0]
@@ -262,7 +266,9 @@ class Readers:
             return checked(kind, functools.partial(_dates.read_datetime, kind))
         if issubclass(kind, (date, time)):
             return checked(kind, kind.fromisoformat)
-        return _arrays.maker_of(parsed)
+        if not self._strict or self._wants_limits:
+            return _arrays.maker_of(parsed)
+        return _arrays.maker_of(parsed, "outgoing" if self._typed else "result")
 
     def _named(self, parsed: Type) -> Reader | None:
         kind = parsed.origin

@@ -19,7 +19,7 @@ from snakepit._tools._callables import is_stream
 from snakepit._tools._conversion import Reader, checked, reason, unchanged
 from snakepit._tools._sameness import struct_form
 from snakepit._tools._types import ANY, COMPUTED, NO_DEFAULT, Signature, Type, union_of
-from snakepit._values import _arrays, _encoding, _forms, _models
+from snakepit._values import _arrays, _encoding, _forms, _models, _table_types
 from snakepit._values._misfit import MisfitError, name_of
 from snakepit.errors import Invalid
 
@@ -257,6 +257,8 @@ class _Writer:
             if not isinstance(value, kind):
                 validate = _validators.by_name(kind.__pydantic_validator__.validate_python)
                 value = validate(value, from_attributes=True)
+            if "arbitrary" in _models.traits(kind) and has_tables(parsed):
+                return _table_types.model_form(kind, value)
             return _models.json_form(kind, value, _forms.form)
         except Exception as error:
             raise MisfitError(f"is not a valid {kind.__name__}: {reason(error)}") from error

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
+from snakepit._tools import _arrays
 from snakepit._tools._conversion import Reader, read_item, unchanged
 from snakepit._tools._types import is_model
 from snakepit._values import _encoding, _forms, _models
@@ -88,7 +89,12 @@ def _compare(sent: Any, converted: Any, *, any_order: bool = False) -> None:
     elif is_model(type(converted)) or dataclasses.is_dataclass(converted):
         return _compare(sent, _forms.form(converted))
     # pydantic does not convert defaults, so the sender can have 0 for a Decimal.
-    elif sent is converted or is_sent_as(converted, sent) or str(sent) == str(converted):
+    elif (
+        sent is converted
+        or is_sent_as(converted, sent)
+        or _arrays.is_table_of(converted, sent)
+        or str(sent) == str(converted)
+    ):
         return None
     # A field such as `Base64Bytes` can be sent as bytes or as text.
     elif isinstance(sent, str) and isinstance(converted, bytes):

@@ -17,7 +17,7 @@ def compare(given: Any, arrived: Any, source: str) -> None:
     """Warn if two tables differ. Names and frequencies don't count, because values.md says they are lost."""
     name = _table_types.name_of(given)
     if name != _table_types.name_of(arrived):
-        _log(f"a table in {source} arrives as a {type(arrived).__name__}")
+        _report(source, f"arrives as a {type(arrived).__name__}")
     elif name.startswith("polars"):
         compare_dtypes(_table_types.polars_dtypes(given), arrived, source)
     elif name == "pandas.Index":
@@ -40,25 +40,52 @@ def compare_dtypes(dtypes: list[str], arrived: Any, source: str) -> None:
 
 def warn(table: Any, changed: Sequence[int | None], source: str) -> None:
     """Warn of the columns at these positions, if any. None stands for the labels."""
+    if changed:
+        _report(source, f"changes its values or dtypes as JSON: {describe(table, changed)}")
+
+
+def announce(table: Any, changed: Sequence[int | None], source: str) -> None:
+    """Tell a typed caller which columns have other types than in 0.8.0, because filters miss silently."""
+    if changed:
+        _log(
+            f"a table in {source} keeps the tool's own types, where 0.8.0 delivered plain strings and "
+            f"numbers: {describe(table, changed)}; hint: compare dates, decimals and UUIDs with such "
+            "objects, not with strings"
+        )
+
+
+def describe(table: Any, changed: Sequence[int | None]) -> str:
+    """Name the columns at these positions."""
+    if not changed:
+        return ""
     positions = sorted({n for n in changed if n is not None})
     names = list(table.columns) if _table_types.name_of(table).endswith("DataFrame") else [table.name]
     # The worker's log must not have data of a sealed session, and the names of columns can be data.
     is_sealed = (call := current.get()) is not None and call.is_sealed
     parts = [
-        f"column {n}" if is_sealed or names[n] is None else f"column {str(names[n])!r}"
+        f"column {n}" if is_sealed or names[n] is None or not str(names[n]) else f"column {str(names[n])!r}"
         for n in positions[:_COLUMNS_MAX]
     ]
     if len(positions) > _COLUMNS_MAX:
         parts.append(f"{len(positions) - _COLUMNS_MAX} more")
     if None in changed:
         parts.append("the labels")
-    if parts:
-        _log(f"a table in {source} changes its values or dtypes as JSON: {', '.join(parts)}")
+    return ", ".join(parts)
 
 
 def warn_of_all(source: str) -> None:
     """Warn of a table whose description is of no use."""
-    _log(f"a table in {source} may change its values or dtypes as JSON")
+    _report(source, "may change its values or dtypes as JSON")
+
+
+def _report(source: str, problem: str) -> None:
+    """Warn in the log, and on the running job. A change without a source is reported elsewhere."""
+    if not source:
+        return
+    subject = f"a table in {source} "
+    _log(message := f"{subject}{problem}; hint: send the table as Parquet bytes")
+    if (call := current.get()) is not None and call.job is not None:
+        call.note_loss(message, subject)
 
 
 def _columns(table: Any) -> list[Any]:
@@ -74,6 +101,6 @@ def _has_same_labels(given: Any, arrived: Any) -> bool:
 
 # With the cache, a call that is made again and again is reported once.
 @functools.lru_cache(maxsize=256)
-def _log(problem: str) -> None:
+def _log(message: str) -> None:
     # This is no `warnings.warn`, which ends programs that treat warnings as errors.
-    logging.getLogger("snakepit.worker").warning("%s; hint: send the table as Parquet bytes", problem)
+    logging.getLogger("snakepit.worker").warning("%s", message)

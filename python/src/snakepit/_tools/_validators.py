@@ -19,7 +19,8 @@ class Validator:
     """Reads a type with its model class or with a `TypeAdapter`.
 
     pydantic first gets the value as a Python object, as in FastAPI. Some models refuse all JSON in this way:
-    strict ones, those with arrays, and those that write other keys than they read. They get a second attempt.
+    strict ones, those with arrays or tables, and those that write other keys than they read. They get a
+    second attempt.
     """
 
     def __init__(
@@ -49,7 +50,11 @@ class Validator:
         has_other_keys = any(
             _renamed(one) or (one.computed and "closed" in self.traits) for one in self._type.within()
         )
-        return has_other_keys or self._is_strict or "array" in self._type.kinds
+        return has_other_keys or self._is_strict or "array" in self._type.kinds or self._has_tables
+
+    @functools.cached_property
+    def _has_tables(self) -> bool:
+        return _arrays.has_tables(self._type)
 
     def _validate(self, value: Any) -> Any:
         if not self._needs_retry:
@@ -57,6 +62,9 @@ class Validator:
         try:
             return self._python(copy.deepcopy(value) if "code" in self.traits else value)
         except ValueError:
+            if self._has_tables:
+                # This comes first, because the other conversions would drop a table's description.
+                value = _arrays.at_tables(self._type, value, self._array)
             value = _arrays.at_arrays(self._type, as_input(self._type, value), self._array)
         if not self._is_strict:
             return self._python(value)
@@ -67,7 +75,7 @@ class Validator:
             return self._python(value, strict=False)
         return by_name(getattr(self._owner, self._json))(text)
 
-    def _array(self, parsed: Type, items: list[Any], _: Any) -> Any:
+    def _array(self, parsed: Type, items: Any, _: Any = None) -> Any:
         return items if self._make_array is None else self._make_array(parsed)(items)
 
 

@@ -16,9 +16,10 @@ T = TypeVar("T")
 # - `strict`, `closed`: it refuses values of other types, or unknown keys.
 # - `code`: validators, which can change their input.
 # - `binary`: a field that can have bytes or an array.
+# - `arbitrary`: a field of a class that pydantic doesn't know, such as a table.
 # - `encoded`: a field such as `Base64Bytes`.
 # - `own_json`: its JSON differs from what `python_form` becomes, apart from aliases.
-Trait = Literal["strict", "closed", "code", "binary", "encoded", "own_json"]
+Trait = Literal["strict", "closed", "code", "binary", "arbitrary", "encoded", "own_json"]
 
 _SEQUENCES: Final = (list, tuple, set, frozenset, deque)
 _SCALARS: Final = frozenset((type(None), bool, int, float, str))
@@ -72,6 +73,7 @@ def _own_traits(node: dict[str, Any]) -> Iterator[Trait]:
         "closed": extra == "forbid",
         "code": kind.startswith("function") or node.get("custom_init") or node.get("post_init"),
         "binary": kind in ("bytes", "any", "is-instance", "function-plain") or extra == "allow",
+        "arbitrary": kind == "is-instance",
         "encoded": is_encoder(getattr(function, "__self__", None)),
         "own_json": is_for_json or kind == "timedelta" or any(map(config.get, _JSON_SETTINGS)),
     }

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from snakepit._values import _encoding, _forms, _table_columns, _tables
+from snakepit._values import _encoding, _forms, _models, _table_columns, _tables
 from snakepit._values._argument_types import TypedList, TypedMap
 from snakepit._values._table_columns import Description
 
@@ -27,6 +27,7 @@ NAMES: Final = frozenset(
 # A stored response may exceed the limit for a value by 64 KiB, half of which is for the tool's output.
 BYTES_MAX: Final = 16 << 10
 _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
+_INFERRED_DTYPES: Final = ("int64", "float64", "bool", "str", "object")
 
 # The positions that lead to a table in nested maps and lists.
 Path = tuple[int, ...]
@@ -53,7 +54,13 @@ def find(value: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
     """The tables in a value that has been encoded without an error."""
     if type(value) in _SCALARS or not ("pandas" in sys.modules or "polars" in sys.modules):
         return
-    if dataclasses.is_dataclass(type(value)) or hasattr(type(value), "__attrs_attrs__"):
+    if isinstance(value, (TypedMap, TypedList)) and name_of(value.types):
+        # `model_form` has converted it already.
+        value = value.types
+    kind: Any = type(value)
+    # Dumping other models again would only cost time.
+    is_model = hasattr(kind, "__pydantic_root_model__") and "arbitrary" in _models.traits(kind)
+    if is_model or dataclasses.is_dataclass(kind) or hasattr(kind, "__attrs_attrs__"):
         value = _forms.form(value)
     if isinstance(value, (list, tuple, deque, Mapping)):
         items = value.values() if isinstance(value, Mapping) else value
@@ -69,6 +76,35 @@ def at(sent: Any, path: Path) -> Any:
     for n in path:
         sent = list(sent.values())[n] if isinstance(sent, dict) else sent[n]
     return sent
+
+
+def model_form(kind: Any, model: Any) -> Any:
+    """`_models.json_form` for a model with tables. `find` still finds them in it."""
+    root = [_models.json_form(kind, model, lambda value: _without_nat(_forms.form(value)))]
+    # The result is still valid without their description.
+    with contextlib.suppress(Exception):
+        for path, table in find(kind.__pydantic_serializer__.to_python(model, warnings=False)):
+            _set_types(root, path, table)
+    return root[0]
+
+
+def _without_nat(form: Any) -> Any:
+    """Replace missing times, on which pydantic fails because it takes them for a `datetime`."""
+    if isinstance(form, dict):
+        return {_without_nat(key): _without_nat(item) for key, item in form.items()}
+    if type(form) in (list, tuple):
+        return type(form)(map(_without_nat, form))
+    return "NaT" if type(form).__name__ == "NaTType" else form
+
+
+def _set_types(root: list[Any], path: Path, types: Any) -> None:
+    """Set the `types` of the JSON at a path in the only item of `root`."""
+    steps: Path = (0, *path)
+    parent, last = at(root, steps[:-1]), steps[-1]
+    key = list(parent)[last] if isinstance(parent, dict) else last
+    if isinstance(part := parent[key], (dict, list)):
+        parent[key] = TypedMap(part) if isinstance(part, dict) else TypedList(part)
+        parent[key].types = types
 
 
 def describe(value: object, decode: Callable[[], Any], is_wanted: Callable[[Any, Path], bool]) -> str:
@@ -100,11 +136,7 @@ def attach(sent: Any, metadata: Mapping[str, str], source: str) -> Any:
     # The result is still valid without it.
     with contextlib.suppress(Exception):
         for path, table in _encoding.decode_json(zlib.decompress(base64.b64decode(metadata[KEY]))):
-            steps: Path = (0, *path)
-            parent, last = at(root, steps[:-1]), steps[-1]
-            key = list(parent)[last] if isinstance(parent, dict) else last
-            parent[key] = TypedMap(parent[key]) if isinstance(parent[key], dict) else TypedList(parent[key])
-            parent[key].types = Described(table, source)
+            _set_types(root, path, Described(table, source))
     return root[0]
 
 
@@ -146,9 +178,22 @@ def restore(sent: Any, table: Description) -> tuple[Any, list[int | None]]:
         [restored.name] = column(table["name"]["cells"], table["name"])
     else:
         restored = pandas.concat(columns, axis=1) if columns else pandas.DataFrame(index=range(len(rows)))
+        # The copy is consolidated. pandas warns when a column is added to a fragmented frame.
+        restored = restored.copy()
         restored.columns = index(labels, table["columns"])
     restored.index = index(rows, table["rows"])
     return restored, changed
+
+
+def unlike_json(table: Description) -> list[int | None]:
+    """The positions of the pandas columns whose types can't be inferred from JSON. None means labels."""
+
+    def is_unlike(column: Description) -> bool:
+        return column.get("dtype") not in _INFERRED_DTYPES or column.get("kind") not in ("json", "number")
+
+    changed: list[int | None] = [n for n, column in enumerate(table.get("cells", ())) if is_unlike(column)]
+    levels = [level for axis in ("rows", "columns") if axis in table for level in table[axis]["levels"]]
+    return [*changed, None] if any(map(is_unlike, levels)) else changed
 
 
 def polars_dtypes(table: Any) -> list[str]:

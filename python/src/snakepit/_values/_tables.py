@@ -40,7 +40,11 @@ def with_lists(table: Any) -> dict[str, Any]:
 def _is_ambiguous(labels: Any) -> bool:
     # Some objects have every attribute, so check the types.
     levels = getattr(labels, "nlevels", 1)
-    return getattr(labels, "is_unique", True) is False or (isinstance(levels, int) and levels > 1)
+    # Even with one level, the labels of a MultiIndex are tuples.
+    has_tuples = (isinstance(levels, int) and levels > 1) or (
+        type(labels).__name__ == "MultiIndex" and len(labels)
+    )
+    return getattr(labels, "is_unique", True) is False or bool(has_tuples)
 
 
 def is_scalar(kind: type) -> bool:

@@ -200,6 +200,10 @@ class Invocation:
         if self.is_sealed:
             _subjects.check(self, request)
 
+    def note_loss(self, message: str, subject: str) -> None:
+        """Show a warning on the job, unless it has one that begins with this subject. Only for jobs."""
+        self.steps.trail.add_loss(message, subject)
+
     def set_result(self, value: object) -> None:
         """Record the result of a generator."""
         self.stated_result = (value,)

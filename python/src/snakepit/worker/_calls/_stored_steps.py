@@ -32,6 +32,8 @@ class StoredSteps:
         # Includes the keys of failed and cancelled requests, which may still commit.
         self._own_keys: set[bytes] = set()
         self._confirmed_at = received
+        # A step that must be stored before any other, but not if there is no other.
+        self.marker: PutStepRequest | None = None
 
     @property
     def has_earlier_steps(self) -> bool:
@@ -62,6 +64,9 @@ class StoredSteps:
     def put(self, key: bytes, name: str, result: StepResult) -> Steps[bool]:
         """Store a result. Returns whether the key already had one, which it keeps."""
         self._own_keys.add(key)
+        if (marker := self.marker) is not None:
+            yield CLUSTER_SCOPE.call(_methods.PUT_STEP, marker, lambda it: it)
+            self.marker = None
         request = PutStepRequest(digest=key, step=name, result=result)
         existed: bool = yield CLUSTER_SCOPE.call(_methods.PUT_STEP, request, lambda it: it.existed)
         self._confirmed_at = time.monotonic()

@@ -7,6 +7,7 @@ from typing import Final, Literal, NamedTuple
 
 # A warning needs only examples.
 _EFFECTS_MAX: Final = 1000
+_LOSSES_MAX: Final = 5
 
 
 class Effect(NamedTuple):
@@ -32,8 +33,10 @@ class Trail:
     warning: str = ""
     # The first thing that a retry of its agent would get wrong.
     agent_warning: str = ""
-    # The warnings about data that a workflow has lost in any attempt, as an ordered set.
+    # The warnings about lost data, as an ordered set. A workflow also has those of its earlier attempts.
     losses: dict[str, None] = field(default_factory=dict)
+    # In a workflow: the parts of the tables in its arguments that earlier releases read differently.
+    corrected_tables: str = ""
     # In a sealed job: the first tool that any attempt has submitted or called outside its subject.
     outside_tool: str = ""
     # The subjects that it has looked up, by session.
@@ -43,6 +46,11 @@ class Trail:
         """Record an effect."""
         if len(self.effects) < _EFFECTS_MAX:
             self.effects[effect] = None
+
+    def add_loss(self, message: str, subject: str) -> None:
+        """Record a warning about lost data, unless one begins with this subject already."""
+        if len(self.losses) < _LOSSES_MAX and not any(it.startswith(subject) for it in self.losses.copy()):
+            self.losses[message] = None
 
     def repeated(self, kind: str) -> list[str]:
         """The effects of one kind that the next attempt will repeat."""

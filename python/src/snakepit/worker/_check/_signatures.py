@@ -15,7 +15,9 @@ from snakepit.errors import Invalid
 from snakepit.worker._jobs._steps import Step
 
 # The runtime stores these itself, so they have no function.
-BUILT_IN_STEPS: Final = frozenset(("wait_for", "wait_for answered", "wait_for timed out", "left its subject"))
+BUILT_IN_STEPS: Final = frozenset(
+    ("wait_for", "wait_for answered", "wait_for timed out", "left its subject", "read its tables exactly")
+)
 
 
 def find_steps() -> dict[str, Step]:

@@ -26,7 +26,6 @@ WARNING: Final = "snakepit.warning"
 # The key for the step whose exception has failed a workflow. Nodes move it to the job's reason.
 FAILED_STEP: Final = "snakepit.failed_step"
 _NAMES_MAX: Final = 5
-_LOSSES_MAX: Final = 5
 _REMEDIES: Final = {
     "discarded": "commits them before it waits",
     "write": "makes each write once",
@@ -49,8 +48,7 @@ def warn_of_loss(invocation: Invocation, problem: str) -> None:
     """Report that a workflow has lost data, for as long as its job exists. `problem` has no values."""
     message = f"the workflow {invocation.call.tool} {problem}"
     warn_once(message)
-    if len(invocation.steps.trail.losses) < _LOSSES_MAX:
-        invocation.steps.trail.losses[message] = None
+    invocation.steps.trail.add_loss(message, message)
 
 
 def check(invocation: Invocation, result: Result) -> None:

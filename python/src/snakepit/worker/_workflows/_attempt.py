@@ -13,6 +13,7 @@ from snakepit._tools._durable import RetryLater, mark_final
 from snakepit._values import _argument_types
 from snakepit.errors import Invalid, Refused
 from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._jobs import _table_arguments
 from snakepit.worker._jobs._attempts import Unfinished, leaves
 from snakepit.worker._runtime import _output
 from snakepit.worker._runtime._tool_loop import ToolLoop
@@ -234,6 +235,7 @@ class Attempt:
             reason = verdict.reason
             if invocation.rejected_arguments:
                 reason += "; here the job's arguments no longer fit, so keep the workflow's old parameters"
+            reason = _table_arguments.explain_block(invocation, reason)
             raise Unfinished.blocked(invocation, reason, verdict.value)
         raise Unfinished("waiting", verdict.reason, seen=verdict.seen, wake_ms=verdict.wake_ms)
 

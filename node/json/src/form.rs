@@ -2,7 +2,7 @@
 //!
 //! The checker gets the form as JSON, with a short placeholder for each file. Afterwards, the files replace these.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -10,13 +10,18 @@ use bytes::Bytes;
 use jsonschema::JsonType;
 use prost_types::Any;
 use serde_json::Value as Json;
-use snakepit_proto::bridge::ExecuteToolRequest;
+use snakepit_proto::bridge::{ExecuteToolRequest, ParameterSpec};
 use snakepit_proto::values::TYPE_URL_PREFIX;
 
 use crate::arguments::Arguments;
 use crate::markers;
 use crate::schema::{Checker, Parameter};
 use crate::text::Text;
+
+/// Excel and editors on Windows begin files with it.
+const BYTE_ORDER_MARK: &str = "\u{feff}";
+/// axios and jQuery add it to the name of each item of a list.
+const ITEM_SUFFIX: &str = "[]";
 
 /// What a field's headers say about its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +57,24 @@ pub enum FormError {
 }
 
 impl Form {
+    /// Reads the fields of an array as numbers or booleans, if they all are. Only the tool's description tells an array from a list
+    /// of untyped items, whose fields stay strings.
+    pub fn parse_arrays(&mut self, checker: &Checker, parameters: &[ParameterSpec]) {
+        for (name, fields) in &mut self.0 {
+            let name = name.strip_suffix(ITEM_SUFFIX).unwrap_or(name);
+            let whole = checker.parameter(name);
+            let is_array = whole.is_list() && whole.item(0).is_untyped();
+            if is_array
+                && parameters
+                    .iter()
+                    .any(|it| it.name == name && it.r#type == "any")
+                && let Some(items) = fields.iter().map(Field::to_array_item).collect()
+            {
+                *fields = items;
+            }
+        }
+    }
+
     /// Converts and validates the fields, and builds a request that contains only them.
     pub fn check(
         &self,
@@ -61,20 +84,32 @@ impl Form {
         let (mut members, mut bytes) = (Vec::new(), 0);
         let (mut files, mut listed_files) =
             (Vec::new(), BTreeMap::<&str, BTreeMap<usize, &Bytes>>::new());
-        for (name, fields) in &self.0 {
+        let mut absent =
+            BTreeSet::from_iter(checker.required_parameters().iter().map(String::as_str));
+        for (sent_name, fields) in &self.0 {
+            let list = sent_name.strip_suffix(ITEM_SUFFIX).filter(|list| {
+                checker.has_parameter(list)
+                    && !checker.has_parameter(sent_name)
+                    && !self.0.contains_key(*list)
+            });
+            let name = list.unwrap_or(sent_name);
             let whole = checker.parameter(name);
             let is_list = match fields.as_slice() {
+                _ if list.is_some() => true,
                 [field] if field.is_blank(whole) => continue,
                 [field] => field.is_item(whole),
                 _ => true,
             };
+            absent.remove(name);
+            let mismatch = |problem| FormError::Mismatch(format!("{name:.100} {problem}"));
             let mut values = Vec::new();
             for (index, field) in fields.iter().enumerate() {
                 let parameter = if is_list { whole.item(index) } else { whole };
                 if is_list && field.is_opaque_table(whole, parameter) {
-                    return Err(FormError::Mismatch(format!(
-                        "{name:.100} must be one field of JSON; only a parameter of bytes takes other files, such as CSV or Parquet"
-                    )));
+                    field.text().map_err(mismatch)?;
+                    return Err(mismatch(
+                        "must be one field of JSON; only a parameter of bytes takes other files, such as CSV or Parquet",
+                    ));
                 }
                 let is_bytes = field.is_bytes(parameter);
                 bytes += match (is_bytes, is_list) {
@@ -86,7 +121,6 @@ impl Form {
                     return Err(FormError::TooLarge);
                 }
                 if !is_bytes {
-                    let mismatch = |problem| FormError::Mismatch(format!("{name:.100} {problem}"));
                     values.push(field.to_json(parameter).map_err(mismatch)?);
                     continue;
                 }
@@ -94,18 +128,23 @@ impl Form {
                 values.push(format!("\"{index:08}\""));
                 if is_list {
                     listed_files
-                        .entry(name.as_str())
+                        .entry(name)
                         .or_default()
                         .insert(index, &field.content);
                 } else {
                     files.push((name, &field.content));
                 }
             }
-            let (key, values) = (Json::from(name.as_str()), values.join(","));
+            let (key, values) = (Json::from(name), values.join(","));
             members.push(match is_list {
                 true => format!("{key}:[{values}]"),
                 false => format!("{key}:{values}"),
             });
+        }
+        for name in absent {
+            if let Some(value) = value_without_fields(checker.parameter(name)) {
+                members.push(format!("{}:{value}", Json::from(name)));
+            }
         }
         let arguments = Arguments(format!("{{{}}}", members.join(",")).into());
         drop(members);
@@ -115,12 +154,12 @@ impl Form {
                 type_url: format!("{TYPE_URL_PREFIX}bytes"),
                 value: Vec::new(),
             };
-            request.parameters.insert(name.clone(), any);
+            request.parameters.insert(name.to_owned(), any);
             request.binary_parameters.remove(name);
             if !content.is_empty() {
                 request
                     .binary_parameters
-                    .insert(name.clone(), content.clone());
+                    .insert(name.to_owned(), content.clone());
             }
         }
         for (name, contents) in listed_files {
@@ -147,10 +186,37 @@ impl Field {
         is_document && item.is_untyped() && !list.is_untyped()
     }
 
-    /// The content, if it is JSON. Editors on Windows begin files with a byte order mark.
+    /// The content, if it is JSON.
     fn json(&self) -> Option<Text<'_>> {
-        let content = self.content.strip_prefix("\u{feff}".as_bytes());
+        let content = self.content.strip_prefix(BYTE_ORDER_MARK.as_bytes());
         Text::parse(content.unwrap_or(&self.content)).ok()
+    }
+
+    /// The content as text. That of a file loses its byte order mark.
+    fn text(&self) -> Result<&str, &'static str> {
+        match (std::str::from_utf8(&self.content), self.kind) {
+            (Ok(text), Kind::Text | Kind::Json) => Ok(text),
+            (Ok(text), Kind::File) if !is_utf16(&self.content) => {
+                Ok(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text))
+            }
+            _ => Err(
+                "is not UTF-8 text; save it as UTF-8, which in Excel is \"CSV UTF-8\", or let the tool take it as bytes",
+            ),
+        }
+    }
+
+    /// The same field as JSON, if its text is a number or a boolean.
+    fn to_array_item(&self) -> Option<Self> {
+        let content = match &*self.content {
+            b"True" | b"true" => Bytes::from_static(b"true"),
+            b"False" | b"false" => Bytes::from_static(b"false"),
+            _ if matches!(self.json()?.kind(), JsonType::Number | JsonType::Integer) => {
+                self.content.clone()
+            }
+            _ => return None,
+        };
+        let kind = Kind::Json;
+        (self.kind != Kind::File).then_some(Self { kind, content })
     }
 
     fn is_bytes(&self, parameter: Parameter<'_>) -> bool {
@@ -164,15 +230,12 @@ impl Field {
         let item = parameter.item(0);
         let is_document =
             || self.kind == Kind::File && item.takes(JsonType::String) && !item.is_untyped();
-        parameter.takes(JsonType::Array)
-            && !parameter.takes(JsonType::String)
-            && (is_document() || !is_whole())
+        parameter.is_list() && (is_document() || !is_whole())
     }
 
     /// Text stays a string if the schema allows that, so that a postcode keeps its leading zeros.
     fn to_json(&self, parameter: Parameter<'_>) -> Result<String, &'static str> {
-        let text = std::str::from_utf8(&self.content);
-        let text = text.map_err(|_| "is not UTF-8 text, and its parameter does not take bytes")?;
+        let text = self.text()?;
         let parsed = self.json();
         if self.kind == Kind::Json {
             let json = parsed.ok_or("is declared as JSON, but is not valid")?;
@@ -206,6 +269,25 @@ impl Field {
         }
         Ok(json.map_or(string, |json| json.as_str().to_owned()))
     }
+}
+
+/// A form has no fields for null and for an empty list. A missing upload and a missing table remain errors.
+fn value_without_fields(parameter: Parameter<'_>) -> Option<&'static str> {
+    if parameter.is_untyped() {
+        None
+    } else if parameter.accepts("null") {
+        Some("null")
+    } else {
+        let item = parameter.item(0);
+        (!item.takes_bytes() && !item.is_untyped() && parameter.accepts("[]")).then_some("[]")
+    }
+}
+
+/// Without a byte order mark, ASCII text in UTF-16 is also valid UTF-8, in which every other byte is zero.
+fn is_utf16(content: &[u8]) -> bool {
+    let (pairs, rest) = content.as_chunks::<2>();
+    let has_zeros_at = |at: usize| pairs.iter().all(|pair| pair[at] == 0 && pair[1 - at] != 0);
+    pairs.len() > 1 && rest.is_empty() && (has_zeros_at(0) || has_zeros_at(1))
 }
 
 /// An upper bound for the length of text inside a JSON string.

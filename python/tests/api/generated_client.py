@@ -1,11 +1,14 @@
 """Uses the client that openapi-python-client makes for `shop_tools`. The argument is the URL of a node."""
 
+import datetime
+import io
 import json
 import sys
 
 from shop import Client, models
 from shop.api.default import get_job
-from shop.api.tools import call_find, call_order, call_ping, call_plan, stream_track, submit_ship
+from shop.api.tools import call_find, call_label, call_order, call_ping, call_plan, stream_track, submit_ship
+from shop.types import File
 
 client = Client(sys.argv[1], raise_on_unexpected_status=True)
 home = models.Address(street="Main")
@@ -35,3 +38,37 @@ assert type(problem) is models.Problem
 assert (problem.status, problem.exception.message) == (422, "port 7 is closed")
 
 assert [name for name in models.__all__ if "Address" in name] == ["Address", "AddressOfPing"]
+
+
+def label(**fields):
+    form = models.LabelForm(image=File(io.BytesIO(b"png"), "a.png"), **fields)
+    return call_label.sync(client=client, body=form).result
+
+
+assert label(tags=[], weights="[]") == {"image": "png", "tags": [], "note": None, "weights": []}
+assert label(
+    tags=["a,b", "007"],
+    note="None",
+    weights="[10, 9]",
+    sizes=[1],
+    grid="[[1], [2, 3]]",
+    homes=[home],
+    home=home,
+    day=datetime.date(2027, 1, 4),
+    status=models.OrderStatus.PAID,
+    table='[{"price": 10}, {"price": 19.99}]',
+) == {
+    "image": "png",
+    "tags": ["a,b", "007"],
+    "note": "None",
+    "weights": [10, 9],
+    "sizes": [1],
+    "grid": [[1], [2, 3]],
+    "homes": [{"street": "Main"}],
+    "home": {"street": "Main"},
+    "day": "2027-01-04",
+    "status": "paid",
+    "table": {"price": {"0": 10, "1": 19.99}},
+}
+# A form has no null, so its class offers none.
+assert not [name for name, hint in models.LabelForm.__annotations__.items() if "None" in hint]

@@ -3,8 +3,11 @@
 import enum
 from collections.abc import Iterator
 from dataclasses import dataclass, field, make_dataclass
-from typing import Literal
+from datetime import date
+from typing import Any, Literal
 
+import numpy as np
+import pandas as pd
 from pydantic import BaseModel, Field
 
 from snakepit import durable, tool
@@ -75,3 +78,24 @@ def ship(to: Address) -> Receipt:
 @tool
 def track() -> Iterator[Receipt]:
     yield Receipt(1, OrderStatus.OPEN)
+
+
+@tool
+def label(
+    image: bytes,
+    tags: list[str],
+    note: str | None,
+    weights: np.ndarray,
+    *,
+    pages: list[bytes] | None = None,
+    sizes: list[int] | None = None,
+    grid: list[list[int]] | None = None,
+    homes: list[Address] | None = None,
+    home: Address | None = None,
+    day: date | None = None,
+    status: OrderStatus | None = None,
+    table: pd.DataFrame | None = None,
+) -> Any:
+    """Returns what it has got, without the nulls of optional parameters."""
+    given = {name: value for name, value in locals().items() if value is not None or name == "note"}
+    return given | {"image": image.decode()} | ({"pages": list(map(bytes.decode, pages))} if pages else {})

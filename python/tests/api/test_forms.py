@@ -113,6 +113,17 @@ def test_an_error_names_what_is_wrong_with_a_form(api):
     sender.having(content_length=str(1 << 30)).problem(413, "POST call/scan")
 
 
+def test_text_from_excel_loses_its_byte_order_mark(api):
+    def send(encoding):
+        return post(
+            api, "call/scan", {"image": b"", "label": ("list.csv", "émail,name".encode(encoding))}
+        ).json()
+
+    assert send("utf-8-sig")["result"][1] == "émail,name"
+    for encoding in ("utf-16", "cp1252"):
+        assert 'save it as UTF-8, which in Excel is "CSV UTF-8"' in send(encoding)["detail"]
+
+
 def test_foreign_pages_cannot_send_a_form(session, origin):
     for route in ("call/scan", "stream/sizes", "submit/scan"):
         for headers in (

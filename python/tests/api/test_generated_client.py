@@ -1,4 +1,4 @@
-"""A Python client that is generated from the OpenAPI document of a node."""
+"""Clients that follow the OpenAPI document of a node."""
 
 import json
 import os
@@ -27,3 +27,21 @@ def test_a_generated_python_client_has_the_models_of_the_tools(tmp_path):
         options = ["--path=api.json", "--config=config.json", "--meta=none", "--output-path=shop"]
         run("-m", "openapi_python_client", "generate", *options, "--fail-on-warning")
         run("-P", str(Path(__file__).with_name("generated_client.py")), api.url)
+
+
+@needs_nodes
+def test_the_forms_of_swagger_ui_and_axios_arrive_as_they_were_filled_in():
+    modules = packages.npm("swagger-client@3.37.3", "axios@1.23.0") / "node_modules"
+    with local_cluster(adapter="tests.api.shop_tools", workers=1) as cluster:
+        command = [packages.node(), Path(__file__).with_name("form_clients.cjs"), Api.of(cluster).url]
+        results = json.loads(subprocess.check_output(command, env=os.environ | {"NODE_PATH": str(modules)}))
+    flat = {
+        "image": "png",
+        "tags": ["a,b", "c"],
+        "note": None,
+        "weights": [10, 9],
+        "pages": ["1", "2"],
+        "sizes": [1],
+    }
+    nested = {"grid": [[1], [2, 3]], "homes": [{"street": "Main"}], "table": {"price": {"0": 10, "1": 19.99}}}
+    assert results == {"swagger": flat | nested, "axios": flat}

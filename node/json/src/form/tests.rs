@@ -8,6 +8,7 @@ use crate::schema::budget::Budget;
 
 const BYTES: &str = r#"{"type":"string","contentEncoding":"base64"}"#;
 const BYTES_MAX: usize = 100;
+const NO_UTF8: &str = r#"x is not UTF-8 text; save it as UTF-8, which in Excel is "CSV UTF-8", or let the tool take it as bytes"#;
 
 /// Runs a check of the argument `x`. In `schema`, `BYTES` stands for the schema of bytes.
 fn with_checker<T>(schema: &str, check: impl FnOnce(&Checker) -> T) -> T {
@@ -15,7 +16,11 @@ fn with_checker<T>(schema: &str, check: impl FnOnce(&Checker) -> T) -> T {
         r#"{{"properties":{{"x":{}}}}}"#,
         schema.replace("BYTES", BYTES)
     );
-    let checker = Checker::new(&serde_json::from_str(&schema).unwrap()).unwrap();
+    with_arguments(&schema, check)
+}
+
+fn with_arguments<T>(schema: &str, check: impl FnOnce(&Checker) -> T) -> T {
+    let checker = Checker::new(&serde_json::from_str(schema).unwrap()).unwrap();
     let waiting = Arc::new(());
     let (bytes, caller) = (BYTES_MAX, Arc::downgrade(&waiting));
     Budget::Full { bytes, caller }
@@ -42,6 +47,14 @@ fn fields_get_the_types_of_the_schema() {
         (r#"{"type":"string"}"#, Kind::Text, "007", r#""007""#),
         (r#"{"type":"string"}"#, Kind::Text, "", r#""""#),
         (r#"{"type":"string"}"#, Kind::File, "é\n", r#""é\n""#),
+        (r#"{"type":"string"}"#, Kind::File, "\u{feff}email", r#""email""#),
+        (r#"{"type":"string"}"#, Kind::Text, "\u{feff}a", "\"\u{feff}a\""),
+        (r#"{"type":"string"}"#, Kind::File, "a\0b\0", NO_UTF8),
+        (r#"{"type":"string"}"#, Kind::File, "ab\0c\0", r#""ab\u0000c\u0000""#),
+        (r#"{"type":"array","items":{"type":"string"}}"#, Kind::File, "\u{feff}a|\u{feff}b", r#"["a","b"]"#),
+        (r#"{"type":"integer"}"#, Kind::File, "\u{feff}007", "7"),
+        (BYTES, Kind::File, "\u{feff}", r#"b"\xef\xbb\xbf""#),
+        (table, Kind::File, "\0[\0]", NO_UTF8),
         (r#"{"type":"integer"}"#, Kind::Text, "1", "1"),
         (r#"{"type":"integer"}"#, Kind::Text, "", ""),
         (r#"{"type":"integer"}"#, Kind::Text, r#"1,"y":2"#, "x must have the type integer"),
@@ -95,6 +108,67 @@ fn fields_get_the_types_of_the_schema() {
             Err(FormError::TooLarge) => panic!("{fields} is too large"),
         };
         assert_eq!(outcome, expected, "{schema} {fields}");
+    }
+}
+
+/// The JSON of the required argument `x` in a form such as `x=1&x=2`, or why the form is rejected.
+fn required_argument(schema: &str, type_name: &str, fields: &str) -> String {
+    let mut form = Form::default();
+    for (name, text) in fields.split('&').filter_map(|it| it.split_once('=')) {
+        let (kind, content) = (Kind::Text, Bytes::from(text.to_owned()));
+        form.0
+            .entry(name.into())
+            .or_default()
+            .push(Field { kind, content });
+    }
+    let parameters = [ParameterSpec {
+        name: "x".into(),
+        r#type: type_name.into(),
+        ..ParameterSpec::default()
+    }];
+    let schema = format!(r#"{{"properties":{{"x":{schema}}},"required":["x"]}}"#);
+    let request = with_arguments(&schema.replace("BYTES", BYTES), |checker| {
+        form.parse_arrays(checker, &parameters);
+        form.check(checker, BYTES_MAX)
+    });
+    match request {
+        Ok(request) => String::from_utf8_lossy(&request.parameters["x"].value).into_owned(),
+        Err(FormError::Mismatch(problems)) => problems,
+        Err(FormError::TooLarge) => panic!("{fields} is too large"),
+    }
+}
+
+#[test]
+fn lists_and_null_arrive_as_clients_send_them() {
+    let (array, missing) = (r#"{"type":"array","items":{}}"#, "x is missing");
+    let strings = r#"{"type":"array","items":{"type":"string"}}"#;
+    #[rustfmt::skip]
+    let cases = [
+        (strings, "list", "x[]=a&x[]=b", r#"["a","b"]"#),
+        (strings, "list", "x[]=[]", r#"["[]"]"#),
+        (strings, "list", "x[]=", r#"[""]"#),
+        (strings, "list", "", "[]"),
+        (r#"{"type":"array","items":{"type":"string"},"minItems":1}"#, "list", "", missing),
+        (r#"{"type":"array","items":BYTES}"#, "list", "", missing),
+        (r#"{"type":["string","null"]}"#, "string", "", "null"),
+        (r#"{"type":["number","null"]}"#, "float", "x=", "null"),
+        (r#"{"type":"string"}"#, "string", "", missing),
+        ("{}", "any", "", missing),
+        ("{}", "any", "x=1&x=2", r#"["1","2"]"#),
+        (array, "any", "", missing),
+        (array, "any", "x=10&x=9.5", "[10,9.5]"),
+        (array, "any", "x[]=10", "[10]"),
+        (array, "any", "x=True&x=false", "[true,false]"),
+        (array, "any", "x=[1]", "[1]"),
+        (array, "any", "x=01067&x=90210", r#"["01067","90210"]"#),
+        (array, "list", "x=10&x=9", r#"["10","9"]"#),
+    ];
+    for (schema, type_name, fields, expected) in cases {
+        assert_eq!(
+            required_argument(schema, type_name, fields),
+            expected,
+            "{schema} {fields}"
+        );
     }
 }
 

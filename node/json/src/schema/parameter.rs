@@ -19,6 +19,10 @@ impl Checker {
         Parameter { checker: self, id }
     }
 
+    pub(crate) fn required_parameters(&self) -> &[String] {
+        &self.parts[self.root].required
+    }
+
     /// Whether each argument's own schema is all that applies to its value.
     pub(crate) fn has_independent_parameters(&self) -> bool {
         let root = &self.parts[self.root];
@@ -43,6 +47,11 @@ impl<'a> Parameter<'a> {
             || ["\"\"", "0", "{}"]
                 .into_iter()
                 .all(|value| self.accepts(value))
+    }
+
+    /// Whether text can only be an item of it.
+    pub(crate) fn is_list(self) -> bool {
+        self.takes(JsonType::Array) && !self.takes(JsonType::String)
     }
 
     pub(crate) fn takes_bytes(self) -> bool {

@@ -6,6 +6,7 @@
 mod caller;
 mod condition;
 mod etag;
+mod form_schema;
 mod input;
 mod multipart;
 mod openapi;

@@ -1,4 +1,4 @@
-//! Parses a `multipart/form-data` body, and describes a tool's form for OpenAPI.
+//! Parses a `multipart/form-data` body.
 //!
 //! Browsers send forms to any origin without a preflight request. The gate has already rejected those by their `Origin`.
 
@@ -7,7 +7,6 @@ use std::future::ready;
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, stream};
-use serde_json::{Value as Json, json};
 use snakepit_json::arguments::ARGUMENTS_MAX;
 use snakepit_json::form::{Field, Form, Kind};
 use snakepit_machine::{Reason, Rejection};
@@ -73,29 +72,4 @@ fn invalid(error: impl ToString) -> Problem {
          the form's boundary",
         error.to_string()
     ))
-}
-
-/// The schema of a form with these arguments. `None` if none of them is a file or a list of files.
-pub(super) fn schema(arguments: &Json) -> Option<Json> {
-    let mut form = arguments.clone();
-    for property in form.get_mut("properties")?.as_object_mut()?.values_mut() {
-        if let Some(mut file) = file_schema(property) {
-            if let Some(description) = property.get("description") {
-                file["description"] = description.clone();
-            }
-            *property = file;
-        }
-    }
-    (form != *arguments).then_some(form)
-}
-
-fn file_schema(schema: &Json) -> Option<Json> {
-    let file = json!({"type": "string", "format": "binary"});
-    if schema["contentEncoding"] == "base64" {
-        Some(file)
-    } else if schema["items"]["contentEncoding"] == "base64" {
-        Some(json!({"type": "array", "items": file}))
-    } else {
-        schema["anyOf"].as_array()?.iter().find_map(file_schema)
-    }
 }

@@ -8,10 +8,10 @@ use snakepit_proto::bridge::{SessionUse, ToolSpec};
 use snakepit_proto::tools::ANY_TOOL;
 
 use super::caller::{IDEMPOTENCY_KEY_HEADER, IF_MATCH, IF_NONE_MATCH};
-use super::multipart;
 use super::problem::{self, Problem};
 use super::route::{CALL, Route, STREAM, SUBMIT};
 use super::tool_schema::{Models, SchemaSource, identifier};
+use super::{form_schema, multipart};
 
 /// The characters to percent-encode in a URL component.
 pub(super) const URL_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
@@ -142,13 +142,16 @@ fn add_tools(
     let results = Vec::from_iter(outputs.iter().map(|source| models.add(source)));
     for ((tool, arguments), result) in tools.iter().zip(arguments).zip(results) {
         let is_required = arguments["required"].get(0).is_some();
-        let form = multipart::schema(&arguments);
+        let form = form_schema::describe(&arguments);
         let schema = models.insert(&format!("{} arguments", tool.name), arguments);
         let mut content = json!({"application/json": {"schema": schema}});
         // Generated clients choose the media type by the body's class, so the form needs its own.
-        if let Some(form) = form {
+        if let Some((form, encoding)) = form {
             let schema = models.insert(&format!("{} form", tool.name), form);
             content[multipart::MEDIA_TYPE] = json!({"schema": schema});
+            if !encoding.is_empty() {
+                content[multipart::MEDIA_TYPE]["encoding"] = encoding.into();
+            }
         }
         components["requestBodies"][identifier(&tool.name)] =
             json!({"required": is_required, "content": content});

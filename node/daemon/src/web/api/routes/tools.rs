@@ -80,7 +80,12 @@ async fn validate(
             let bytes_max = caller.api.node.replica.settings.limits.message_bytes_max;
             let content_type = caller.header("Content-Type")?.unwrap_or_default();
             let form = multipart::parse(content_type, body).await?;
-            let check = move |checker: &Checker| form.check(checker, bytes_max);
+            let parameters = spec.parameters.clone();
+            let check = move |checker: &Checker| {
+                let mut form = form;
+                form.parse_arrays(checker, &parameters);
+                form.check(checker, bytes_max)
+            };
             match checkers.run(spec, bytes, check).await? {
                 Ok(request) => Ok(Ok(request)),
                 Err(FormError::Mismatch(problems)) => Ok(Err(problems)),

@@ -105,6 +105,16 @@ pub enum CallError {
         /// Whether the call's own deadline has passed.
         deadline_passed: bool,
     },
+    /// A fleet had no worker here while the call waited. The call will not run.
+    #[error(
+        "no worker of pool {pool} was free in time, because none is connected; hint: the call did not run, start a worker and retry, or submit a job, which waits for one"
+    )]
+    EmptyFleet {
+        /// The pool.
+        pool: String,
+        /// Whether the call's own deadline has passed.
+        deadline_passed: bool,
+    },
     /// The pool has no worker.
     #[error("pool {pool} has no worker: {reason}")]
     NoWorkers {
@@ -246,6 +256,10 @@ impl CallError {
             | Self::BehindClosedStream {
                 deadline_passed: true,
                 ..
+            }
+            | Self::EmptyFleet {
+                deadline_passed: true,
+                ..
             } => CallErrorKind::Deadline,
             Self::TooLarge { .. } => CallErrorKind::Invalid,
             Self::QueueFull { .. }
@@ -253,6 +267,7 @@ impl CallError {
             | Self::QueueTimeout { .. }
             | Self::StillStarting { .. }
             | Self::BehindClosedStream { .. }
+            | Self::EmptyFleet { .. }
             | Self::BoundWorkerBusy { .. } => CallErrorKind::Exhausted,
             Self::NoneFree { .. } => CallErrorKind::Busy,
             Self::DeadlineExceeded { .. } => CallErrorKind::Deadline,
@@ -272,6 +287,7 @@ impl CallError {
             _ if self.kind() == CallErrorKind::Deadline => None,
             Self::QueueTimeout { .. }
             | Self::StillStarting { .. }
+            | Self::EmptyFleet { .. }
             | Self::BehindClosedStream { .. } => Some("queue_timeout_ms"),
             _ => None,
         }

@@ -447,7 +447,7 @@ fn worker_status(pool: &State, worker: &Worker, now: Instant) -> cluster::Worker
         Standing::LastResort(Obstacle::Tainted) => ("tainted", ""),
         _ if !worker.blocked_tools.is_empty() => (
             activity,
-            "its event loop is blocked, so other workers get its async work",
+            "its event loop or its only thread is blocked, so other workers get the tools that need it",
         ),
         _ if worker.is_retiring() => (activity, "it will exit once its earlier work has ended"),
         _ => (activity, ""),

@@ -91,6 +91,15 @@ def test_a_submit_may_suit_any_version_of_a_fleet(site: Site) -> None:
     assert site.connect("ann", 1).submit("mail", to="x", lang="de").result(WAIT_S) == "x"
 
 
+def test_a_call_says_that_its_fleet_has_no_worker(site: Site) -> None:
+    site.add_fleet()
+    worker = site.start(site.project())
+    site.wait_for_tool("pid")
+    worker.stop()
+    with pytest.raises(errors.SnakepitError, match="none is connected"):
+        site.client.call("pid", timeout_s=3)
+
+
 def test_a_fleet_leaves_a_paused_node(site: Site) -> None:
     site.add_fleet()
     worker = site.start(site.project())

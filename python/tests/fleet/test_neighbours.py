@@ -46,7 +46,7 @@ def test_async_work_avoids_a_blocked_event_loop(site: Site, gate: Gate, other_no
     jobs = [client.submit("async_pid") for _ in range(12)]
     assert {(job.result(WAIT_S), job.status().attempt) for job in jobs} == {(healthy.pid, 1)}
     wait_until(lambda: client.call("async_pid", timeout_s=WAIT_S).value == healthy.pid)
-    assert sum("event loop is blocked" in (it["problem"] or "") for it in site.ask("worker", "ls")) == 1
+    assert sum("is blocked" in (it["problem"] or "") for it in site.ask("worker", "ls")) == 1
     healthy.stop()
     assert client.submit("work", name="sync").result(WAIT_S) == blocked.pid
     gate.open()

@@ -169,9 +169,11 @@ impl JobExecutor {
                     (_, stop) => Err(stop),
                 }
             }
-            Err(Failure::Call(CallError::QueueTimeout { pool, .. })) => Err(Stop::Returned(
-                format!("the tool has not begun, because the workers of pool {pool} were busy"),
-            )),
+            Err(Failure::Call(
+                CallError::QueueTimeout { pool, .. } | CallError::EmptyFleet { pool, .. },
+            )) => Err(Stop::Returned(format!(
+                "the tool has not begun, because the workers of pool {pool} were busy"
+            ))),
             // Drop the pool's hint, which tells direct callers to retry.
             Err(failure) => Err(Stop::Postponed(without_hint(&failure.to_string()).into())),
         }

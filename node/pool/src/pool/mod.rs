@@ -313,6 +313,12 @@ impl Pool {
             if let Some(error) = self.state().no_workers_error() {
                 return error;
             }
+            if self.kind == PoolKind::Fleet {
+                return CallError::EmptyFleet {
+                    pool,
+                    deadline_passed,
+                };
+            }
             if let Some(elapsed) = self.start_elapsed() {
                 return CallError::StillStarting {
                     pool,

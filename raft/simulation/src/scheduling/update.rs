@@ -71,7 +71,7 @@ pub(super) async fn run(seed: u64, scenario: usize) -> Result<Cluster, String> {
         .await?;
     }
     let backlog = Vec::from_iter((100..160).map(|it| job(it, Tool::Wait, FOREVER, Some(New))));
-    cluster.submit("ann", &backlog, 0).await?;
+    submit(&cluster, &backlog).await?;
     let others = Vec::from_iter((200..205).map(|it| job(it, Tool::Wait, ms(10), None)));
     // The old workers may have to try the whole backlog first.
     start_within(&cluster, &others, ms(3_000)).await?;
@@ -87,9 +87,17 @@ pub(super) async fn run(seed: u64, scenario: usize) -> Result<Cluster, String> {
     }
 }
 
+/// Some seeds allow only small messages.
+async fn submit(cluster: &Cluster, jobs: &[Job]) -> Result<(), String> {
+    for jobs in jobs.chunks(10) {
+        cluster.submit("ann", jobs, 0).await?;
+    }
+    Ok(())
+}
+
 /// Submit jobs, and check that all have started on code that accepts them in time.
 async fn start_within(cluster: &Cluster, jobs: &[Job], limit: Duration) -> Result<(), String> {
-    cluster.submit("ann", jobs, 0).await?;
+    submit(cluster, jobs).await?;
     sleep(limit).await;
     let known = lock(&cluster.jobs);
     match jobs.iter().find(|job| known[&job.id()].runs.is_empty()) {

@@ -135,6 +135,22 @@ pub trait StateStorage: Send + Sync + 'static {
             _ => None,
         })
     }
+    /// The first pool after `after` that ready jobs of a tool name, and their number, up to `limit`.
+    fn next_named_pool(
+        &self,
+        tool: &str,
+        after: &str,
+        limit: usize,
+    ) -> io::Result<Option<(String, usize)>> {
+        let start = queue_start(tool, &successor(after), "");
+        let end = queue_start(&successor(tool), "", "");
+        let Some((RowKey::Ready(first), _)) = self.job_index(start..end, 1)?.pop() else {
+            return Ok(None);
+        };
+        let pool = first.queue.pool.clone();
+        let jobs = RowKey::Ready(first)..queue_start(tool, &successor(&pool), "");
+        Ok(Some((pool, self.job_index(jobs, limit)?.len())))
+    }
     /// The tools that have ready jobs. This reads one row for each tool with open jobs, and no queue.
     fn tools_with_ready_jobs(&self) -> io::Result<Vec<String>> {
         let rows = self.job_index(RowKey::ToolJobs(String::new())..RowKey::Pauses, usize::MAX)?;

@@ -44,6 +44,10 @@ pub trait PoolView {
     fn workers(&self) -> Vec<(String, Busy)>;
     /// Whether it has any.
     fn is_served(&self) -> bool;
+    /// The number of calls and jobs that its workers have.
+    fn running(&self) -> usize;
+    /// The number of calls that wait for a worker, without jobs.
+    fn queued(&self) -> usize;
     /// Its load, if it has the tool.
     fn load(&self, tool: &str) -> Option<Load>;
 }
@@ -201,6 +205,14 @@ impl PoolView for LocalPool<'_> {
 
     fn is_served(&self) -> bool {
         self.state.ready().next().is_some()
+    }
+
+    fn running(&self) -> usize {
+        self.state.running()
+    }
+
+    fn queued(&self) -> usize {
+        self.state.queued()
     }
 
     fn load(&self, tool: &str) -> Option<Load> {

@@ -144,6 +144,14 @@ impl PoolView for ReportedPool<'_> {
         !self.pool.workers.is_empty()
     }
 
+    fn running(&self) -> usize {
+        self.pool.running as usize
+    }
+
+    fn queued(&self) -> usize {
+        self.pool.queued as usize
+    }
+
     fn load(&self, tool: &str) -> Option<Load> {
         let (pool, sent) = (self.pool, self.peer.calls_since_poll);
         let name = &pool.tools[self.index_of(tool)?].name;

@@ -20,10 +20,12 @@
 //! | `early_wake` | Wakes the workflows that a deploy's check may have missed |
 //! | `schedules` | Submits the runs of declared schedules |
 //! | `metrics` | Reports job metrics |
+//! | `demand` | Reports how many slots each pool could use |
 
 mod attempt;
 mod blocked;
 mod claim;
+mod demand;
 mod early_wake;
 mod finish;
 mod handover;
@@ -91,6 +93,7 @@ pub(crate) fn start(
     });
     let metrics = executor.clone().run_metrics();
     tasks::spawn_until(stop, metrics);
+    tasks::spawn_until(stop, demand::run_gauge(catalog.clone()));
     tasks::spawn_until(stop, executor.clone().run_slot_reclaimer());
     tasks::spawn_until(stop, blocked::run_sweeper(catalog.clone()));
     tasks::spawn_until(stop, schedules::run_ticker(catalog.clone()));

@@ -75,6 +75,15 @@ impl Group {
         tool.map_or_else(|| index.has_ready_jobs(), |it| index.has_ready_jobs_of(it))
     }
 
+    /// The number of running attempts on all nodes, by the name of their pool.
+    pub fn running_jobs_by_pool(&self) -> BTreeMap<String, u64> {
+        let mut counts = BTreeMap::new();
+        for attempt in self.inner.job_index.attempts() {
+            *counts.entry(attempt.row.pool.clone()).or_default() += 1;
+        }
+        counts
+    }
+
     /// Run jobs on the workers of this node. A process calls this once. The leader gives up its attempts if it does not
     /// hear from the node for `node_timeout`.
     pub fn run_jobs<W: Workers>(&self, workers: Arc<W>, node_timeout: Duration) -> Runner {

@@ -16,7 +16,7 @@ MODULES = {
     "chat": "an LLM chat, steps and failover, beside Postgres, DBOS, LangGraph, Restate and etcd",
     "compare": "several builds or settings, in turn",
     "faults": "the pauses that hung disks, partitions and dead machines cause, beside etcd; needs root",
-    "fleet": "the job throughput of 5 and 50 workers in a fleet, and their cost for the leader",
+    "fleet": "the job throughput of 5 and 50 workers in a fleet, their cost for the leader, and an update",
     "flood": "a client beside a flood of requests",
     "growth": "disk, joins, restores and diffs with ten times the history, and calls beside uploads",
     "operations": "changes of members, a new node with data, backups and restores",

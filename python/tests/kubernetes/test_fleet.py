@@ -58,16 +58,16 @@ def build_images(operator: Operator, containerfile: Block, wheels: list[Path]) -
 
 
 def backlog(operator: Operator, query: str, token: str) -> float:  # noqa: F811
-    """What the guide's query gives for these tests' tools."""
-    [(name, states)] = re.findall(r'(\w+){tool=~".*", state=~"(.*)"}', query)
+    """What the guide's query gives. Each node reports the whole cluster, so one is enough."""
+    [series] = re.findall(r"max\((.*)\)", query)
     address = operator.run("kubectl get pod snakepit-1 -o jsonpath={.status.podIP}")
     server = operator.run("snakepit cluster certificate 2>&1 > root.pem").split()[-1]
     metrics = operator.run(
         f"curl -fsS --noproxy '*' --cacert root.pem --resolve {server}:7201:{address}"
         f" -H 'Authorization: Bearer {token}' https://{server}:7201/metrics"
     )
-    series = re.findall(rf'(?m)^{name}{{.*state="(?:{states})".*}} (\S+)', metrics)
-    return sum(map(float, series))
+    [value] = re.findall(rf"(?m)^{re.escape(series)} (\S+)", metrics)
+    return float(value)
 
 
 @pytest.mark.timeout(1800)
@@ -95,6 +95,8 @@ def test_a_deployment_loses_no_job(operator: Operator, wheels: list[Path], examp
 
     [token] = re.findall("//(.*?)@", operator.run("snakepit user add prometheus --role auditor"))
     old = set(codes())
+    use_account = "import getpass, pathlib; getpass.getuser(); (pathlib.Path.home() / '.cache').mkdir()"
+    operator.run(f"kubectl exec deployment/shop -- python -c {shlex.quote(use_account)}")
     change("scale deployment/shop --replicas=0", 0)
     load = operator.start(f"python -c {shlex.quote(LOAD)}")
     wait_until(lambda: backlog(operator, query.text, token) > 2 * SLOTS, 120)

@@ -14,8 +14,10 @@ validation:
   unrecognized_links: warn
   anchors: warn
 # Released programs print these paths, so each has a short page that points to the new location.
+# Only contributors need the list of recordings.
 not_in_nav: |
   /docs/*.md
+  /cluster-tests/earlier/README.md
 
 theme:
   name: material
@@ -81,7 +83,7 @@ nav:
           - Web console: docs/guides/console.md
       - Scaling:
           - Add capacity: docs/guides/capacity.md
-          - External workers: docs/guides/offers.md
+          - Offers: docs/guides/offers.md
   - Operations:
       - Deployment: docs/operations/remote.md
       - Membership and failover: docs/operations/cluster.md
@@ -131,6 +133,5 @@ nav:
       - Architecture: ARCHITECTURE.md
       - Design decisions: docs/project/design.md
       - Contributing: CONTRIBUTING.md
-      - Recordings of earlier releases: cluster-tests/earlier/README.md
       - Security policy: SECURITY.md
       - Changelog: CHANGELOG.md

@@ -48,6 +48,8 @@ pub trait PoolView {
     fn running(&self) -> usize;
     /// The number of calls that wait for a worker, without jobs.
     fn queued(&self) -> usize;
+    /// The number of slots that are unused, because their workers are kept for a crash suspect, or drain to be restarted.
+    fn set_aside_slots(&self) -> usize;
     /// Its load, if it has the tool.
     fn load(&self, tool: &str) -> Option<Load>;
 }
@@ -213,6 +215,10 @@ impl PoolView for LocalPool<'_> {
 
     fn queued(&self) -> usize {
         self.state.queued()
+    }
+
+    fn set_aside_slots(&self) -> usize {
+        self.state.set_aside_slots(Instant::now())
     }
 
     fn load(&self, tool: &str) -> Option<Load> {

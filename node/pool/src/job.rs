@@ -9,6 +9,8 @@ use snakepit_proto::bridge::Durable;
 use snakepit_proto::worker;
 use tokio::sync::SetOnce;
 
+use crate::kind::PoolKind;
+
 /// Maximum size of the progress of an attempt.
 const PROGRESS_BYTES_MAX: usize = 64 << 10;
 /// How long to wait for the report of a timeout. A worker that is stuck in native code or is older sends none.
@@ -26,11 +28,28 @@ pub struct JobTerms {
     pub is_exclusive: bool,
     /// Whether an earlier attempt was lost, and the job will run again if this one is.
     pub was_lost: bool,
+    /// Whether an earlier attempt has failed.
+    pub has_failed: bool,
     /// For a job that is suspected of crashing its worker: how many equally suspect jobs a worker may run, including this one.
     /// 0: it runs alone.
     pub group_max: Option<usize>,
     /// The [version](crate::ToolVersion::id) from which these terms come. No other may run the job. 0: any.
     pub version: u64,
+}
+
+/// What one version of a pool on this node can do for jobs now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JobRoom {
+    /// The name of the pool.
+    pub pool: String,
+    /// The [version's id](crate::ToolVersion::id).
+    pub version: u64,
+    /// Number of slots that jobs may use, including those that they use now. Those that long calls hold do not count.
+    pub slots: usize,
+    /// Who runs its workers.
+    pub kind: PoolKind,
+    /// The tools whose jobs could start soon, sorted.
+    pub tools: Vec<JobTool>,
 }
 
 /// A tool whose jobs a version could start soon.

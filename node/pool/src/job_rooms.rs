@@ -9,12 +9,11 @@ use tokio::sync::oneshot;
 
 use crate::call::ToolCall;
 use crate::catalog::Provider;
-use crate::job::{Demand, JobAttempt, JobTerms, JobTool};
-use crate::kind::PoolKind;
+use crate::job::{Demand, JobAttempt, JobRoom, JobTerms};
 use crate::pool::Pool;
 use crate::pools::Pools;
 use crate::settings::Journal;
-use crate::state::{CallKey, JOB_WAIT_MAX, ResultSender, State, Ticket, ToolSet, Worker};
+use crate::state::{CallKey, JOB_WAIT_MAX, ResultSender, Ticket, ToolSet};
 
 /// Time between two requests to stop. An attempt may not have reached its worker yet, or the worker may reconnect.
 const STOP_INTERVAL: Duration = Duration::from_millis(100);
@@ -55,9 +54,9 @@ impl Reservation {
     }
 
     /// In a fleet, begin to empty a worker if the job must run alone. Use this after the reservation wasn't granted.
-    pub fn empty_worker(&self) {
+    pub fn empty_worker(&self, waited: Duration) {
         self.pool
-            .update(|state| state.empty_worker_for(&self.tool, &self.job, Instant::now()));
+            .update(|state| state.empty_worker_for(&self.tool, &self.job, waited, Instant::now()));
     }
 
     /// Let other work use the slot while the job waits for something else. The node takes no other job in its place.
@@ -103,37 +102,6 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.pool
             .update(|state| state.release(self.key, Instant::now()));
-    }
-}
-
-/// What one version of a pool on this node can do for jobs now.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JobRoom {
-    /// The name of the pool.
-    pub pool: String,
-    /// The [version's id](crate::ToolVersion::id).
-    pub version: u64,
-    /// Number of slots that jobs may use, including those that they use now. Those that long calls hold do not count.
-    pub slots: usize,
-    /// Who runs its workers.
-    pub kind: PoolKind,
-    /// The tools whose jobs could start soon, sorted.
-    pub tools: Vec<JobTool>,
-}
-
-impl State {
-    /// The versions that can run jobs now. With strict affinity there are none, because a job must be able to run anywhere.
-    pub(crate) fn job_rooms(&self, now: Instant) -> impl Iterator<Item = JobRoom> {
-        self.versions().filter_map(move |&Worker { version, .. }| {
-            let slots = self.offered_job_slots(version, now);
-            (slots > 0 && !self.settings.affinity.is_strict()).then(|| JobRoom {
-                pool: self.settings.name.clone(),
-                version,
-                slots,
-                kind: self.kind,
-                tools: self.job_tools(version, now),
-            })
-        })
     }
 }
 

@@ -70,8 +70,8 @@ pub use check_worker::CheckWorker;
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};
 pub use external::Applicant;
-pub use job::{Demand, ItemSink, JobAttempt, JobTerms, JobTool};
-pub use job_rooms::{JobRoom, Reservation};
+pub use job::{Demand, ItemSink, JobAttempt, JobRoom, JobTerms, JobTool};
+pub use job_rooms::Reservation;
 pub use kind::PoolKind;
 pub use pool::standby::{Standby, StartFailure, Supply};
 pub use pools::Pools;
@@ -81,7 +81,7 @@ pub use settings::{Affinity, Concurrency, Journal, PoolSettings, STOP_GRACE_DEFA
 pub use settings_struct::out_of_range;
 #[cfg(feature = "model")]
 pub use state::model::node as model;
-pub use state::{EMPTYING_MAX, issuer_of_token};
+pub use state::{FIRST_EMPTYING, issuer_of_token};
 pub use status::{Busy, Control};
 pub use stream::messages::PROTOCOL;
 pub use stream::outgoing::Outgoing;

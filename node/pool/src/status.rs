@@ -212,6 +212,7 @@ impl Pools {
                 offer: pool.kind.is_external(),
                 fleet: pool.kind == PoolKind::Fleet,
                 only_calls: state.takes_only_calls(),
+                set_aside_slots: count(state.set_aside_slots(now)),
                 journal: state.settings.journal.name().to_owned(),
                 loading: count(state.loading()),
                 health: state.tool_health(now).collect(),

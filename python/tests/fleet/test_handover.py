@@ -99,7 +99,7 @@ def test_a_lost_call_ends_its_worker_but_no_other_job(site: Site, gates: list[Ho
 
 
 @pytest.mark.parametrize("kind", ["fleet", "serve"])
-def test_another_worker_resumes_a_workflow_after_sigterm(site: Site, gates: list[Hold], kind: str) -> None:
+def test_only_a_fleet_hands_a_workflow_over_after_sigterm(site: Site, gates: list[Hold], kind: str) -> None:
     if kind == "fleet":
         site.add_fleet()
     start, project = site.start if kind == "fleet" else site.serve, site.project(TOOLS)
@@ -110,13 +110,12 @@ def test_another_worker_resumes_a_workflow_after_sigterm(site: Site, gates: list
     new = start(project)
     old.signal(signal.SIGTERM)
     wait_until(lambda: "draining" in [it["state"] for it in site.ask("worker", "ls")])
-    gates[0].open()
-    assert old.exit_code() == 0
     for gate in gates:
         gate.open()
-    assert job.result(WAIT_S) == [old.pid, new.pid, new.pid]
+    assert old.exit_code() == 0
+    last = new if kind == "fleet" else old
+    assert job.result(WAIT_S) == [old.pid, last.pid, last.pid]
     assert [len(Path(f"{gate.path}.runs").read_text().split()) for gate in gates] == [1, 1, 1]
-    assert job.status().attempt == 2
 
 
 def test_a_stopping_node_hands_its_workflows_over(site: Site, gates: list[Hold]) -> None:

@@ -1,4 +1,4 @@
-"""One job's crash, blocked event loop or stuck function neither fails its neighbours nor idles their slots."""
+"""One job's crash, blocked loop or stuck function neither fails its neighbours nor idles their slots."""
 
 from __future__ import annotations
 

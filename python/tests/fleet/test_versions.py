@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from snakepit import errors
+from snakepit import Client, errors
 from tests.fleet.site import NEW_TOOLS, TOOLS, Site, Start, Worker
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import WAIT_S, Gate, wait_until
@@ -15,15 +15,19 @@ pytestmark = needs_nodes
 
 
 def update(site: Site, start: Start, *, old: tuple[int, ...], new: int, slots: int = 4) -> Worker:
-    """Start old workers and a new one on these nodes. Returns the new one, once every node knows both versions."""
+    """Start old workers and a new one on these nodes. Returns the new one, once every node knows them."""
     old_project, new_project = (site.project(it, f"slots = {slots}") for it in (TOOLS, NEW_TOOLS))
     for node in old:
         start(old_project, site.on_node(node))
     worker = start(new_project, site.on_node(new))
+
+    def knows_all(client: Client) -> bool:
+        nodes = {it.name: it.nodes for it in client.tools()}
+        return bool(nodes.get("only_new")) and {*old} <= {*nodes["pid"]}
+
     for node in (1, 2, 3):
         client = site.connect("ann", node)
-        wait_until(lambda: {it.name: it.nodes for it in client.tools()}.get("only_new"))
-        wait_until(lambda: {*old} <= {*{it.name: it.nodes for it in client.tools()}["pid"]})
+        wait_until(lambda client=client: knows_all(client))
     return worker
 
 
@@ -58,6 +62,15 @@ def test_old_code_hardly_uses_up_a_rate(site: Site, arguments: dict[str, str], d
     jobs = [site.client.submit("paced", **arguments) for _ in range(30)]
     assert {job.result(WAIT_S) for job in jobs} == {new.pid}
     assert sum(job.status().attempt - 1 for job in jobs) <= detours_max
+
+
+def test_all_versions_keep_to_the_lowest_rate(site: Site) -> None:
+    site.add_fleet()
+    update(site, site.start, old=(1, 2), new=3)
+    jobs = [site.client.submit("slowed") for _ in range(3)]
+    starts = [job.result(WAIT_S) for job in jobs]
+    # The old rate would allow all three at once.
+    assert max(starts) - min(starts) > 1
 
 
 @pytest.mark.parametrize("new_node", [1, 2])

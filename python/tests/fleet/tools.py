@@ -128,6 +128,11 @@ def paced(size: int = 0) -> int:  # NEW: def paced(size: str = "", lang: str = "
     return os.getpid()
 
 
+@durable(rate="6000/m")  # NEW: @durable(rate="1/s")
+def slowed() -> float:
+    return time.time()
+
+
 @tool
 def crash(seconds: float) -> None:
     time.sleep(seconds)

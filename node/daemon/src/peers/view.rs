@@ -152,6 +152,10 @@ impl PoolView for ReportedPool<'_> {
         self.pool.queued as usize
     }
 
+    fn set_aside_slots(&self) -> usize {
+        self.pool.set_aside_slots as usize
+    }
+
     fn load(&self, tool: &str) -> Option<Load> {
         let (pool, sent) = (self.pool, self.peer.calls_since_poll);
         let name = &pool.tools[self.index_of(tool)?].name;

@@ -7,10 +7,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use snakepit_machine::stored::JobOptions;
 use snakepit_machine::wording::suspect_group;
-use snakepit_machine::{JOB_RETRIES_MAX, JobEnding, JobRules, Rate};
-use snakepit_pool::{EMPTYING_MAX, JobRoom, JobTerms, JobTool, PoolKind, Pools, Provider};
+use snakepit_machine::{JobEnding, JobRules, Rate};
+use snakepit_pool::{FIRST_EMPTYING, JobRoom, JobTerms, JobTool, PoolKind, Pools, Provider};
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_raft::{PoolOffer, ReadyJob, Start, ToolOffer};
 use snakepit_schedule::cron;
@@ -20,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::JobExecutor;
 use super::handover::tried_codes;
 use super::preference::{Fit, is_retry};
+use super::rules::{merge_rules, rate_of};
 use crate::failure::Failure;
 use crate::jobs::Parameters;
 use crate::locks::Locked as _;
@@ -27,11 +27,6 @@ use crate::peers::REPORT_AGE_MAX;
 use crate::tasks;
 use crate::tools::placement::candidates;
 use crate::tools::{Version, view_of};
-
-/// The default timeout of an attempt.
-const DEFAULT_TIMEOUT_MS: u64 = 24 * 60 * 60 * 1_000;
-/// A tool may declare any timeout, but a longer one would overflow the clock.
-const TIMEOUT_MS_MAX: u64 = 3_650 * DEFAULT_TIMEOUT_MS;
 
 impl JobExecutor {
     pub(super) fn pool_offers(&self) -> Vec<PoolOffer> {
@@ -60,7 +55,7 @@ impl JobExecutor {
         let offer = |tool: JobTool| ToolOffer {
             is_default: !capacity.kind.is_external() || is_default(&tool.name),
             running_max: tool.durable.running_max,
-            rate: Rate::new(tool.durable.rate_runs, tool.durable.rate_window_ms),
+            rate: rate_of(tool.durable).map(|own| self.lowest_rate(&tool.name, &pool, own)),
             streams: tool.streams,
             is_last_resort: tool.is_last_resort,
             name: tool.name,
@@ -84,6 +79,20 @@ impl JobExecutor {
             slots: u32::try_from(capacity.slots).unwrap_or(u32::MAX),
             tools,
         }
+    }
+
+    /// The versions in a pool use up one limit together, so each must keep to the lowest of their rates.
+    fn lowest_rate(&self, tool: &str, pool: &str, own: Rate) -> Rate {
+        let versions = self
+            .catalog
+            .versions(tool, pool, |it| rate_of(it.durable()?));
+        let rates = versions.iter().filter(|it| it.takes_job());
+        let interval_ns =
+            |rate: &Rate| u64::from(rate.window_ms) * 1_000_000 / u64::from(rate.runs);
+        let rates = rates.filter_map(|it| it.value);
+        rates
+            .max_by_key(|it| (interval_ns(it), it.window_ms))
+            .unwrap_or(own)
     }
 
     /// Whether a pool that currently has no workers might provide a tool. Such a pool takes precedence over external
@@ -177,6 +186,10 @@ impl JobExecutor {
     /// Whether this node may empty a worker for a job that must run alone. If all did, the whole fleet could stand still. They
     /// take turns, because a node's workers may be unable to run the job, or busy for hours.
     pub(super) fn is_turn_to_empty(&self, job: &ReadyJob) -> bool {
+        let mut is_begun = false;
+        self.catalog.peers.read_pools(|pool| {
+            is_begun |= pool.name() == job.pool && pool.set_aside_slots() > 0;
+        });
         let versions = self.catalog.versions(&job.row.tool, &job.row.pool, |_| ());
         let nodes = BTreeSet::from_iter(
             versions
@@ -184,9 +197,10 @@ impl JobExecutor {
                 .filter(|it| it.takes_job())
                 .map(|it| it.node),
         );
-        let round = u128::from(self.replica.group.now_ms()) / EMPTYING_MAX.as_millis();
+        let round = u128::from(self.replica.group.now_ms()) / FIRST_EMPTYING.as_millis();
         let turn = round.checked_rem(nodes.len() as u128);
-        turn.and_then(|turn| nodes.iter().nth(turn as usize)) == Some(&self.replica.id())
+        !is_begun
+            && turn.and_then(|turn| nodes.iter().nth(turn as usize)) == Some(&self.replica.id())
     }
 
     fn would_take_last_worker(&self, job: &ReadyJob) -> bool {
@@ -245,30 +259,9 @@ pub(super) fn reservation_terms(job: &ReadyJob, tool: Provider<'_>) -> JobTerms 
         is_repeatable: rules.repeatable,
         is_exclusive: row.serial || rules.running_max > 0 || !job.may_start_late(),
         was_lost: rules.repeatable && row.losses > 0,
+        has_failed: row.failures > 0,
         group_max: row.ending.as_ref().and_then(|it| suspect_group(&it.reason)),
         version: job.version,
-    }
-}
-
-/// Combines a job's options with the defaults of its tool.
-pub(super) fn merge_rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
-    let durable = tool.durable().unwrap_or_default();
-    let retries = JOB_RETRIES_MAX.min(options.retries.unwrap_or(durable.retries));
-    let is_marked = tool.mark("idempotent") == Some("true");
-    let is_atomic = tool.spec.is_some_and(|spec| spec.atomic);
-    let is_workflow = tool.mark("snakepit.workflow") == Some("true");
-    JobRules {
-        repeatable: is_atomic
-            || is_workflow
-            || retries > 0
-            || options.idempotent.unwrap_or(is_marked),
-        retries,
-        timeout_ms: match options.timeout_ms.unwrap_or(durable.timeout_ms) {
-            0 => DEFAULT_TIMEOUT_MS,
-            timeout_ms => timeout_ms.min(TIMEOUT_MS_MAX),
-        },
-        running_max: durable.running_max.into(),
-        ..JobRules::default()
     }
 }
 
@@ -321,51 +314,5 @@ impl KnownTools {
     /// Whether any pool had a tool when it last ran.
     fn any_pool_had(&self, tool: &str) -> bool {
         self.0.locked().values().any(|tools| tools.contains(tool))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use snakepit_pool::Journal;
-    use snakepit_proto::bridge::{Durable, ToolSpec};
-
-    use super::*;
-
-    fn job_rules(spec: &ToolSpec, options: JobOptions) -> JobRules {
-        let tool = Provider {
-            spec: Some(spec),
-            kind: PoolKind::Managed,
-            journal: Journal::Off,
-        };
-        merge_rules(&tool, &options)
-    }
-
-    #[test]
-    fn a_submit_overrides_its_tool() {
-        let mut spec = ToolSpec::default();
-        let plain = job_rules(&spec, JobOptions::default());
-        assert_eq!(
-            (plain.repeatable, plain.timeout_ms),
-            (false, DEFAULT_TIMEOUT_MS)
-        );
-        spec.metadata.insert("idempotent".into(), "true".into());
-        spec.durable = Some(Durable {
-            retries: 3,
-            timeout_ms: 5,
-            running_max: 2,
-            ..Durable::default()
-        });
-        let own = job_rules(&spec, JobOptions::default());
-        assert_eq!((own.retries, own.timeout_ms, own.running_max), (3, 5, 2));
-        let once = JobOptions {
-            idempotent: Some(false),
-            retries: Some(0),
-            timeout_ms: Some(9),
-            ..JobOptions::default()
-        };
-        let given = job_rules(&spec, once);
-        assert_eq!((given.repeatable, given.timeout_ms), (false, 9));
-        spec.atomic = true;
-        assert!(job_rules(&spec, once).repeatable);
     }
 }

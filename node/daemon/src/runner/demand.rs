@@ -5,11 +5,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{JobRows as _, PaceRow, PausesRow, Rate, ToolJobsRow};
+use snakepit_machine::{JobRows as _, PaceRow, PausesRow, ToolJobsRow};
 use snakepit_pool::{PoolKind, PoolView};
 use snakepit_proto::bridge::Durable;
 use snakepit_storage::{StateStorage as _, StateStore};
 
+use super::rules::rate_of;
 use crate::failure::Failure;
 use crate::tools::Catalog;
 
@@ -36,6 +37,7 @@ struct PoolTotals {
     /// Calls and jobs, according to the nodes' last reports.
     running: u64,
     queued_calls: u64,
+    set_aside: u64,
     knows_tools: bool,
     has_unpaused_node: bool,
 }
@@ -72,7 +74,7 @@ async fn slots_wanted(catalog: &Catalog) -> Result<BTreeMap<String, u64>, Failur
     for (name, pool) in &pools {
         // Reports lag behind the log, and a node that doesn't respond may still run jobs.
         let running = pool.running.max(attempts.get(name).copied().unwrap_or(0));
-        wanted.insert(name.clone(), running + pool.queued_calls);
+        wanted.insert(name.clone(), running + pool.queued_calls + pool.set_aside);
     }
     for backlog in &backlogs {
         let mut shares = BTreeMap::<String, (u64, Durable)>::new();
@@ -82,28 +84,31 @@ async fn slots_wanted(catalog: &Catalog) -> Result<BTreeMap<String, u64>, Failur
             }
         }
         for (pool, (ready, rules)) in shares {
-            let may_start = pools.get(&pool).is_some_and(|it| it.has_unpaused_node);
-            if let Some(slots) = wanted.get_mut(&pool).filter(|_| may_start) {
-                *slots += startable(ready, backlog, rules, now_ms);
+            let totals = pools.get(&pool).filter(|it| it.has_unpaused_node);
+            if let Some((slots, totals)) = wanted.get_mut(&pool).zip(totals) {
+                *slots += startable(ready, backlog, rules, totals.running, now_ms);
             }
         }
     }
     Ok(wanted)
 }
 
-/// How many of `ready` jobs the tool's limits would let start, if there were enough slots.
-fn startable(ready: u64, backlog: &Backlog, rules: Durable, now_ms: u64) -> u64 {
+/// How many of `ready` jobs the tool's limits would let start, if there were enough slots. Their pool has `busy` ones.
+fn startable(ready: u64, backlog: &Backlog, rules: Durable, busy: u64, now_ms: u64) -> u64 {
     let running_left = match u64::from(rules.running_max) {
         0 => u64::MAX,
         running_max => running_max.saturating_sub(backlog.jobs.running),
     };
-    let rate_left = match Rate::new(rules.rate_runs, rules.rate_window_ms) {
+    let rate_left = match rate_of(rules) {
         None => u64::MAX,
         // The present slots keep up with the rate, so only the next job needs one.
         Some(rate) if rate.binds(backlog.pace, now_ms) => {
             u64::from(rate.opens_ms(backlog.pace) <= now_ms + SAMPLE_INTERVAL_MS)
         }
-        Some(rate) => (u64::from(rate.runs) * SAMPLE_INTERVAL_MS).div_ceil(rate.window_ms.into()),
+        // Nobody knows how many slots the rate needs. Autoscalers ignore small steps, so grow by half until it is reached.
+        Some(rate) => (u64::from(rate.runs) * SAMPLE_INTERVAL_MS)
+            .div_ceil(rate.window_ms.into())
+            .max(busy / 2),
     };
     ready.min(running_left).min(rate_left)
 }
@@ -116,6 +121,7 @@ fn pool_totals(catalog: &Catalog, pauses: &PausesRow) -> BTreeMap<String, PoolTo
             let pool = pools.entry(view.name().to_owned()).or_default();
             pool.running += view.running() as u64;
             pool.queued_calls += view.queued() as u64;
+            pool.set_aside += view.set_aside_slots() as u64;
             pool.knows_tools |= view.specs().next().is_some();
             pool.has_unpaused_node |= !pauses.covers(view.node());
         }
@@ -210,6 +216,8 @@ mod tests {
             (2, 5, (0, 0), 0, 0),
             (0, 0, (5, 1_000), 0, 5),
             (0, 0, (5, 1_000), 220, 1),
+            (0, 95, (3, 1_000), 0, 47),
+            (0, 95, (3, 1_000), 360, 1),
             (0, 0, (500, 1_000), 0, 200),
             (0, 0, (1, 3_600_000), 0, 1),
             (0, 0, (1, 3_600_000), 60_000, 0),
@@ -232,7 +240,7 @@ mod tests {
                 },
                 ..Backlog::default()
             };
-            let counted = startable(200, &backlog, rules, NOW_MS);
+            let counted = startable(200, &backlog, rules, running, NOW_MS);
             assert_eq!(counted, expected, "{rules:?}, {running}, {used_ms}");
         }
     }

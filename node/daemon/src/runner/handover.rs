@@ -10,9 +10,9 @@ use snakepit_machine::{JobRow, Suspension, is_code};
 use snakepit_pool::Provider;
 
 use super::JobExecutor;
-use super::claim::merge_rules;
 use super::outcome::AttemptOutcome;
 use super::preference::{Fit, is_retry};
+use super::rules::merge_rules;
 use crate::tools::{Catalog, Version};
 
 const TRIED: &str = "tried with code ";

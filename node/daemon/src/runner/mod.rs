@@ -35,6 +35,7 @@ mod outcome;
 mod preference;
 mod provisional_serial;
 mod retry;
+mod rules;
 mod schedules;
 mod slot_waits;
 
@@ -110,15 +111,15 @@ fn is_workflow(tool: Provider<'_>) -> bool {
 
 struct Reservation {
     slot: snakepit_pool::Reservation,
-    /// Whether this is the node that empties a worker for the job.
-    empties_worker: bool,
+    /// How long the job has waited, if this is the node that empties a worker for it.
+    suspect_wait: Option<Duration>,
 }
 
 impl snakepit_raft::Reservation for Reservation {
     async fn granted(&mut self) -> bool {
         let is_granted = self.slot.granted().await;
-        if !is_granted && self.empties_worker {
-            self.slot.empty_worker();
+        if !is_granted && let Some(waited) = self.suspect_wait {
+            self.slot.empty_worker(waited);
         }
         is_granted
     }
@@ -153,8 +154,11 @@ impl Workers for JobExecutor {
         let slot =
             self.pools
                 .reserve_for_job((&job.pool, job.version), &row.tool, row.id(), terms)?;
+        let empties_worker = slot.terms().group_max == Some(0) && self.is_turn_to_empty(job);
+        let loss = row.ending.as_ref().filter(|_| empties_worker);
+        let age_ms = loss.map(|it| self.replica.group.now_ms().saturating_sub(it.time_ms));
         Some(Reservation {
-            empties_worker: slot.terms().group_max == Some(0) && self.is_turn_to_empty(job),
+            suspect_wait: age_ms.map(Duration::from_millis),
             slot,
         })
     }

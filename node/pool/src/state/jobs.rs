@@ -291,7 +291,11 @@ impl State {
                 && (!is_large || tool.has_frequent_jobs(job_slots, now));
         }
         let shares = self.shares_of(&ticket);
-        if self.draining || !self.has_place_for(&ticket, now) {
+        let is_retry = ticket.job().is_some_and(|job| job.terms.has_failed);
+        if self.draining
+            || !self.has_place_for(&ticket, now)
+            || (has_failing && is_retry && self.has_only_ejected_slots(&ticket, now))
+        {
             return;
         }
         if shares == SLOT_SHARES {

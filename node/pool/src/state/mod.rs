@@ -55,7 +55,7 @@ pub(crate) use self::admission::Timer;
 use self::backlogs::WorkerLag;
 use self::circuit::{Circuit, Circuits};
 use self::jobs::Credit;
-pub use self::quarantine::EMPTYING_MAX;
+pub use self::quarantine::FIRST_EMPTYING;
 pub(crate) use self::standing::Standing;
 use self::starvation::Starvation;
 pub use self::ticket::issuer_of_token;

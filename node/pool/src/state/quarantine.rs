@@ -18,8 +18,8 @@ use crate::state::{State, Ticket, Worker};
 
 /// How long the extra worker stays after a suspect last asked for it. This covers the first backoffs of a lost job.
 const LINGER: Duration = Duration::from_secs(10);
-/// How long a fleet's worker is emptied for a suspect. One with older work isn't emptied at all, because that may run for hours.
-pub const EMPTYING_MAX: Duration = Duration::from_secs(300);
+/// How long a fleet's worker is emptied for a suspect at first.
+pub const FIRST_EMPTYING: Duration = Duration::from_secs(300);
 
 /// A worker has died while it may have been running these calls.
 pub(super) fn record_crash(calls: &[&Ticket]) {
@@ -92,19 +92,36 @@ impl State {
         self.settings.size > 0 && !self.draining && (is_wanted || self.workers.iter().any(is_busy))
     }
 
+    /// The unused slots of a fleet's workers that run a suspect alone, are being emptied for one, or drain to be restarted.
+    pub(crate) fn set_aside_slots(&self, now: Instant) -> usize {
+        let workers = self
+            .regular()
+            .filter(|it| it.is_set_aside(now) || (it.draining && it.is_retiring()));
+        workers.map(Worker::free).sum()
+    }
+
     /// Begin to empty a fleet's least busy worker for a job that must run alone, unless one is set aside already.
-    pub(crate) fn empty_worker_for(&mut self, tool: &str, job: &JobAttempt, now: Instant) {
-        let is_set_aside = |worker: &Worker| worker.is_taken || worker.is_emptying(now);
+    ///
+    /// The time for that is limited, and a worker with older work isn't chosen, because that may run for hours. The limit grows
+    /// with the time that the suspect has `waited`, so that it also gets its turn among long jobs.
+    pub(crate) fn empty_worker_for(
+        &mut self,
+        tool: &str,
+        job: &JobAttempt,
+        waited: Duration,
+        now: Instant,
+    ) {
         if self.kind != PoolKind::Fleet
             || job.terms.group_max != Some(0)
-            || self.workers.iter().any(is_set_aside)
+            || self.workers.iter().any(|it| it.is_set_aside(now))
         {
             return;
         }
+        let limit = FIRST_EMPTYING.max(waited / 2);
         let need = self.need(tool, Work::Job, now);
         let is_eligible = |worker: &&Worker| {
             let mut calls = worker.running.values();
-            worker.version == job.terms.version && calls.all(|it| now < it.assigned + EMPTYING_MAX)
+            worker.version == job.terms.version && calls.all(|it| now < it.assigned + limit)
         };
         let chosen = self
             .usable(&need)
@@ -114,7 +131,7 @@ impl State {
             worker.emptying = Some(Emptying {
                 job_id: job.id().to_owned(),
                 tool: tool.to_owned(),
-                until: now + EMPTYING_MAX,
+                until: now + limit,
             });
         }
     }

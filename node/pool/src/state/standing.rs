@@ -11,6 +11,8 @@ use crate::state::{State, Ticket, Worker};
 
 /// How long work may wait for busy workers after their last success, while a failing worker is idle.
 const EVIDENCE_LIFETIME: Duration = Duration::from_secs(5);
+/// The same for a job that has failed before. Otherwise, a broken worker would use up the retries of a whole backlog of slow jobs.
+const EVIDENCE_LIFETIME_FOR_RETRIES: Duration = Duration::from_secs(3_600);
 
 /// Whether a worker may take some work, apart from having a free slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +104,11 @@ impl State {
     pub(super) fn need_of<'a>(&self, ticket: &'a Ticket, now: Instant) -> Need<'a> {
         let call = &ticket.call;
         if let Some(job) = &call.job {
-            return self.need_among(call.tool(), Work::Job, job.terms.version, now);
+            let mut need = self.need_among(call.tool(), Work::Job, job.terms.version, now);
+            if job.terms.has_failed {
+                need.patience = EVIDENCE_LIFETIME_FOR_RETRIES;
+            }
+            return need;
         }
         let work = match call.refuse_if_busy || (call.may_move && !ticket.is_stream()) {
             true => Work::Call,
@@ -196,6 +202,15 @@ impl State {
         } else {
             standing
         }
+    }
+
+    /// Whether the only free slots are in workers that are ejected for a job. Waiting here, it would hold up the jobs that they
+    /// may run.
+    pub(super) fn has_only_ejected_slots(&self, ticket: &Ticket, now: Instant) -> bool {
+        let need = self.need_of(ticket, now);
+        let free = self.regular().filter(|it| it.free() > 0);
+        let obstacles = Vec::from_iter(free.map(|it| self.standing(it, &need).obstacle()));
+        obstacles.contains(&Some(Obstacle::Failing)) && !obstacles.contains(&None)
     }
 
     /// The workers that would start some work in a free slot.

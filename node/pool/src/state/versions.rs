@@ -1,6 +1,7 @@
 //! Workers whose code differs. Each version asks for its own jobs, and their attempts follow its rules.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use prost::Message as _;
 use snakepit_proto::bridge::ToolSpec;
@@ -8,6 +9,7 @@ use snakepit_proto::peer::{CodeVersion, PoolCapacity};
 use snakepit_proto::worker as worker_proto;
 
 use crate::call::CallResult;
+use crate::job::JobRoom;
 use crate::state::{State, Worker};
 
 /// Maximum size of the specs in a pool's report that only older versions have. Other nodes take the newest spec for the rest.
@@ -39,6 +41,20 @@ impl State {
         };
         let count = if self.versions_differ { usize::MAX } else { 1 };
         self.ready().filter(is_first).take(count)
+    }
+
+    /// The versions that can run jobs now. With strict affinity there are none, because a job must be able to run anywhere.
+    pub(crate) fn job_rooms(&self, now: Instant) -> impl Iterator<Item = JobRoom> {
+        self.versions().filter_map(move |&Worker { version, .. }| {
+            let slots = self.offered_job_slots(version, now);
+            (slots > 0 && !self.settings.affinity.is_strict()).then(|| JobRoom {
+                pool: self.settings.name.clone(),
+                version,
+                slots,
+                kind: self.kind,
+                tools: self.job_tools(version, now),
+            })
+        })
     }
 
     /// Whether a version never gets jobs from this node.

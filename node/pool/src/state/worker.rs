@@ -307,6 +307,10 @@ impl Worker {
         self.emptying.as_ref().is_some_and(|it| now < it.until)
     }
 
+    pub(super) fn is_set_aside(&self, now: Instant) -> bool {
+        self.is_taken || self.is_emptying(now)
+    }
+
     /// Whether it has been emptied for a job of this tool.
     pub(super) fn awaits_suspect_of(&self, tool: &str) -> bool {
         self.running.is_empty() && self.emptying.as_ref().is_some_and(|it| it.tool == tool)

@@ -17,6 +17,7 @@ from snakepit._offers.grpc_stream import GrpcStream
 from snakepit._offers.transfer import transfer
 from snakepit._proto.worker_v1_pb2 import Exit, Heartbeat, Hello, Welcome
 from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
+from snakepit.errors import Unavailable
 from snakepit.worker._connection._connection import Connection, Observer, begin_drain
 from snakepit.worker._execution._instances import Instances
 from snakepit.worker._runtime import _life
@@ -59,17 +60,16 @@ class Streams:
         await self._wait(lambda: not self._streams)
 
     def add(self, stream: Stream) -> None:
-        """A node has accepted a stream."""
+        """A node has accepted a stream. Raises Unavailable if the worker should try another node."""
         for earlier in self._streams:
             earlier.dispatcher.release_threads()
         self._streams.append(stream)
-        self._may_divide_slots = stream.welcome.revision >= _SLOTS_CHANGE_SINCE
-        if not self._may_divide_slots and stream.slots < self.slots:
-            logger.info(
-                "leaving this node until all earlier calls have ended, because it is an older release"
-            )
+        may_divide_slots = stream.welcome.revision >= _SLOTS_CHANGE_SINCE
+        if not may_divide_slots and stream.slots < self.slots:
             stream.dispatcher.drain()
-        elif self.leaving.is_set():
+            raise Unavailable("its older release needs all slots, and earlier calls still hold some")
+        self._may_divide_slots = may_divide_slots
+        if self.leaving.is_set():
             stream.leave()
         self.update()
 

@@ -126,6 +126,8 @@ class Offer:
             slots=settings.slots,
             credits=credits,
             shared_slots=settings.shared_slots,
+            # No other process may have these tools, so stopping waits for their workflows.
+            hands_over_workflows=False,
         )
         if candidate is not None:
             candidate.dispatcher = dispatcher

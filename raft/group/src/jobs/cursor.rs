@@ -29,6 +29,8 @@ pub(super) type QueuedJob = (String, Place);
 pub(super) struct Cursor {
     /// The index of each queue that may have unreserved jobs, by principal. `None` if there are too many queues.
     rotations: Option<BTreeMap<String, Rotation>>,
+    /// The furthest order that any exhausted queue was scanned to. A job that returns from before it causes no new scan.
+    scanned_to: u64,
     round: Round,
     /// How often it was searched on disk.
     disk_searches: usize,
@@ -75,6 +77,11 @@ impl Cursor {
         self.rotations.as_ref().is_none_or(|all| !all.is_empty())
     }
 
+    /// Whether the jobs that it has passed stay behind it. On disk, each search begins at the head of a queue.
+    pub(super) fn keeps_its_place(&self) -> bool {
+        self.rotations.is_some()
+    }
+
     /// Note that a job is ready and not reserved.
     pub(super) fn add(&mut self, (principal, place): QueuedJob) {
         let Some(rotations) = &mut self.rotations else {
@@ -82,7 +89,7 @@ impl Cursor {
         };
         let rotation = rotations.entry(principal);
         rotation
-            .or_insert_with(|| Rotation::starting_at(place.0))
+            .or_insert_with(|| Rotation::starting_at(place.0.max(self.scanned_to)))
             .add(place);
         if rotations.len() > QUEUES_MAX {
             self.rotations = None;
@@ -226,6 +233,7 @@ impl Cursor {
                 return Ok(Some(job.1));
             }
         }
+        self.scanned_to = self.scanned_to.max(rotation.scanned_to());
         if let Some(rotations) = &mut self.rotations {
             rotations.remove(principal);
         }

@@ -148,7 +148,9 @@ impl Lane {
         }
         let (job, (reservation, mut circulation)) = entry.remove_entry();
         // If the versions have changed since the request, the decision isn't that view's.
-        if unsuited_view == Some(reservation.view) {
+        let view = unsuited_view.filter(|it| *it == reservation.view);
+        let cursor = view.and_then(|view| self.cursors.get(&view));
+        if cursor.is_some_and(|it| it.0.keeps_its_place()) {
             circulation.views.retain(|it| *it != reservation.view);
         } else {
             circulation

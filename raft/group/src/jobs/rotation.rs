@@ -58,6 +58,11 @@ impl Rotation {
         }
     }
 
+    /// The first order that hasn't been scanned.
+    pub(super) fn scanned_to(&self) -> u64 {
+        self.scan_from
+    }
+
     /// Note that a job is ready and not reserved. A scan may already have found it.
     pub(super) fn add(&mut self, place: Place) {
         let backlog = self.backlogs.get(&place.1);

@@ -129,6 +129,7 @@ impl NodeWorkers {
             is_repeatable: job.fit(code).is_repeatable,
             is_exclusive: job.work.tool == Tool::Exclusive || !ready.may_start_late(),
             was_lost: ready.row.losses > 0,
+            has_failed: ready.row.failures > 0,
             group_max: ready
                 .row
                 .ending

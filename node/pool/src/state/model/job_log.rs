@@ -77,6 +77,7 @@ impl World {
             is_repeatable: true,
             is_exclusive: job.work.tool == Tool::Exclusive,
             was_lost: job.losses > 0,
+            has_failed: false,
             group_max: job.group_max,
             version: job.version,
         };
@@ -137,7 +138,7 @@ impl World {
             self.after(JOB_WAIT_MAX, move |world| {
                 if matches!(world.jobs[id].state, JobState::Reserved(reserved, _) if reserved == key) {
                     let call = world.job_call(id, key);
-                    world.state.empty_worker_for(call.tool(), call.job.as_ref().unwrap(), world.now);
+                    world.state.empty_worker_for(call.tool(), call.job.as_ref().unwrap(), Duration::ZERO, world.now);
                     world.state.release(key, world.now);
                     world.postpone(id, SUGGESTION - JOB_WAIT_MAX);
                 }

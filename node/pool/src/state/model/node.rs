@@ -157,9 +157,12 @@ impl Node {
     /// Empty a worker for a job that must run alone.
     pub fn empty_worker(&mut self, id: String, work: Work, terms: JobTerms) {
         let call = job_call(0, id, work, terms);
-        self.0
-            .state
-            .empty_worker_for(call.tool(), call.job.as_ref().unwrap(), self.0.now);
+        self.0.state.empty_worker_for(
+            call.tool(),
+            call.job.as_ref().unwrap(),
+            Duration::ZERO,
+            self.0.now,
+        );
     }
 
     /// Stop that if the job is no longer ready.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::job::{JobAttempt, JobTerms};
 use crate::state::jobs::TURNOVER;
-use crate::state::{EMPTYING_MAX, JOB_WAIT_MAX};
+use crate::state::{FIRST_EMPTYING, JOB_WAIT_MAX};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -27,7 +27,7 @@ fn job_call(key: u64, terms: JobTerms) -> ToolCall {
 }
 
 impl Bench {
-    fn reserve(&mut self, terms: JobTerms) -> (u64, oneshot::Receiver<()>) {
+    pub(super) fn reserve(&mut self, terms: JobTerms) -> (u64, oneshot::Receiver<()>) {
         self.next += 1;
         let (key, (sender, granted)) = (self.next, oneshot::channel());
         let reply = ResultSender::Slot(Some(sender));
@@ -399,7 +399,7 @@ fn a_fleet_empties_one_worker_for_a_suspect_but_not_for_hours() {
     let mut bench = Bench::of_kind(PoolKind::Fleet);
     bench.add_worker(1, 4, 4);
     let (_, _long, _) = bench.job_with(JobTerms {
-        timeout: 100 * EMPTYING_MAX,
+        timeout: 100 * FIRST_EMPTYING,
         ..terms(true)
     });
     let alone = JobTerms {
@@ -409,12 +409,12 @@ fn a_fleet_empties_one_worker_for_a_suspect_but_not_for_hours() {
     };
     let suspect = job_call(0, alone).job.unwrap();
     let takes_calls = |bench: &mut Bench| {
-        bench.update(|state, now| state.empty_worker_for("echo", &suspect, now));
+        bench.update(|state, now| state.empty_worker_for("echo", &suspect, Duration::ZERO, now));
         bench.state.usable_slots("echo", bench.now).is_ok()
     };
     assert!(!takes_calls(&mut bench));
     assert_eq!(bench.free_shares(), 0);
-    bench.now += EMPTYING_MAX;
+    bench.now += FIRST_EMPTYING;
     assert!(takes_calls(&mut bench), "its job may run for a day");
 
     bench.add_worker(2, 4, 4);
@@ -422,4 +422,25 @@ fn a_fleet_empties_one_worker_for_a_suspect_but_not_for_hours() {
     let (key, _answer, _) = bench.job_with(alone);
     assert_eq!(bench.next_calls(2), Some(vec![key]));
     assert_eq!(bench.state.awaited_suspect(bench.now), None);
+}
+
+#[test]
+fn a_suspect_gets_a_worker_among_steady_long_jobs() {
+    let mut bench = Bench::of_kind(PoolKind::Fleet);
+    bench.add_worker(1, 4, 4);
+    let (_, _long, _) = bench.job_with(JobTerms {
+        timeout: 100 * FIRST_EMPTYING,
+        ..terms(true)
+    });
+    let alone = JobTerms {
+        group_max: Some(0),
+        version: bench.state.workers[0].version,
+        ..terms(true)
+    };
+    let (suspect, age) = (job_call(0, alone).job.unwrap(), 10 * FIRST_EMPTYING);
+    bench.now += age;
+    for (waited, set_aside) in [(age, 0), (4 * age, 3)] {
+        bench.update(|state, now| state.empty_worker_for("echo", &suspect, waited, now));
+        assert_eq!(bench.state.set_aside_slots(bench.now + age), set_aside);
+    }
 }

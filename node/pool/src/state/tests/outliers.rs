@@ -1,7 +1,10 @@
 //! Workers in which a tool keeps raising, while its other workers are on other nodes.
 
+use tokio::sync::oneshot::error::TryRecvError;
+
 use super::*;
 use crate::call::Elsewhere;
+use crate::job::JobTerms;
 
 impl Bench {
     fn raise(&mut self, times: usize, error: &ToolError) {
@@ -97,6 +100,30 @@ fn a_failing_node_leaves_its_work_to_healthy_ones_except_for_probes() {
     assert!(bench.is_serving(), "the others don't take the work");
     bench.send_result(1, probe, 50_000, None);
     assert!(bench.state.troubled_tools().is_empty());
+}
+
+#[test]
+fn a_retry_waits_for_slow_workers_once_they_have_succeeded() {
+    let mut bench = Bench::new(1, 8, 8);
+    bench.raise(5, &ToolError::default());
+    let starts = |bench: &mut Bench, has_failed| {
+        let (key, mut granted) = bench.reserve(JobTerms {
+            has_failed,
+            timeout: TIMEOUT,
+            ..JobTerms::default()
+        });
+        let answer = granted.try_recv();
+        assert_ne!(answer, Err(TryRecvError::Empty), "it holds up other jobs");
+        bench.update(|state, now| state.release(key, now));
+        answer.is_ok()
+    };
+    bench.observe(100, true, false);
+    assert!(starts(&mut bench, true), "the tool may raise everywhere");
+    bench.observe(101, true, false);
+    bench.raise(1, &ToolError::default());
+    bench.now += Duration::from_secs(6);
+    assert!(!starts(&mut bench, true));
+    assert!(starts(&mut bench, false));
 }
 
 #[test]

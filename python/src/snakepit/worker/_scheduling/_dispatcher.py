@@ -56,6 +56,7 @@ class Dispatcher:
         on_overdue: Callable[[], None] | None = None,
         on_draining: Callable[[], None] = lambda: None,
         sync_thread: SharedThread | None = None,
+        hands_over_workflows: bool = True,
     ) -> None:
         self.tools = tools
         self.telemetry = telemetry
@@ -85,6 +86,7 @@ class Dispatcher:
             self._inline = InlineCalls(self._table, self._placement, self._sweep, self.outbox, main)
         self._on_overdue = on_overdue
         self._on_draining = on_draining
+        self._hands_over_workflows = hands_over_workflows
         self._overdue_timer: asyncio.TimerHandle | None = None
 
     def start(self, runner: Runner, *, chunk_credits: int) -> None:
@@ -180,18 +182,18 @@ class Dispatcher:
         if self._overdue_timer is not None:
             self._overdue_timer.cancel()
 
-    def suspend_workflows(self) -> None:
+    def suspend_workflows(self, deadline: float = 0.0) -> None:
         """Let each workflow end its attempt before its next step, so that another worker resumes it."""
-        with self._table.lock:
-            self._table.leave()
+        if self._hands_over_workflows:
+            with self._table.lock:
+                self._table.leave(deadline)
 
     def drain(self, deadline_ms: int = 0) -> None:
         """Ignore new calls, which the node runs elsewhere, and say goodbye when all others have ended.
 
         A workflow goes on only if the deadline can't interrupt it. So a deploy lets it finish on its code.
         """
-        with self._table.lock:
-            self._table.leave(time.monotonic() + deadline_ms / 1000)
+        self.suspend_workflows(time.monotonic() + deadline_ms / 1000)
         if self._table.is_draining:
             return
         with self._table.lock:

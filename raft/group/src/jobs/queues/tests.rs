@@ -91,6 +91,26 @@ fn request(node_id: u64, random: &mut StdRng) -> FindJobsRequest {
     }
 }
 
+fn declining(
+    store: &MemoryStateStore,
+    pool: &FindJobsRequest,
+    name: String,
+    unsuited_view: Option<u64>,
+) -> FindJobsRequest {
+    let row = open_job(store, SESSION, &name).unwrap().unwrap();
+    FindJobsRequest {
+        declined: Some(DeclinedJob {
+            tool: row.tool.clone(),
+            order: row.order,
+            session_id: SESSION.into(),
+            unsuited_view,
+            name,
+            ..DeclinedJob::default()
+        }),
+        ..pool.clone()
+    }
+}
+
 #[test]
 fn every_job_reaches_the_only_pool_that_can_run_it_past_old_nodes() {
     for seed in 0..500 {
@@ -176,19 +196,35 @@ fn every_declined_job_reaches_the_pool_that_can_run_it_and_visits_none_twice() {
                 apply(&store, cancel(name));
                 continue;
             }
-            let row = open_job(&store, SESSION, &name).unwrap().unwrap();
-            queues.decline(&mut FindJobsRequest {
-                declined: Some(DeclinedJob {
-                    tool: row.tool.clone(),
-                    order: row.order,
-                    session_id: SESSION.into(),
-                    unsuited_view: (needs[&name].1 != view).then_some(view),
-                    name,
-                    ..DeclinedJob::default()
-                }),
-                ..pool.clone()
-            });
+            let unsuited_view = (needs[&name].1 != view).then_some(view);
+            queues.decline(&mut declining(&store, pool, name, unsuited_view));
         }
         assert!(needs.is_empty(), "seed {seed}: {needs:?} never arrived");
     }
+}
+
+#[test]
+fn a_returned_job_does_not_bring_back_the_unsuited_ones_behind_it() {
+    let mut pool = request(1, &mut StdRng::seed_from_u64(0));
+    (pool.reports_declines, pool.room, pool.tools[0].view) = (true, SLOT_SHARES, 7);
+    let store = store_with_session();
+    let index = JobIndex::follow(&store).unwrap();
+    for name in ["skipped", "second", "third"] {
+        apply(&store, submit(name, TOOLS[0]));
+    }
+    let (mut queues, mut now, mut seen) = (Queues::default(), Instant::now(), Vec::new());
+    for _ in 0..2 {
+        queues.update(index.take_queue_changes(true), now);
+        while let Some(job) = queues
+            .choose(&store, &index, &pool, now, NOW_MS)
+            .unwrap()
+            .pop()
+        {
+            let unsuited_view = (job.name != "skipped").then_some(7);
+            seen.push(job.name.clone());
+            queues.decline(&mut declining(&store, &pool, job.name, unsuited_view));
+        }
+        now = queues.next_release().unwrap();
+    }
+    assert_eq!(seen, ["skipped", "second", "third", "skipped"]);
 }

@@ -102,6 +102,15 @@ impl Form {
             };
             absent.remove(name);
             let mismatch = |problem| FormError::Mismatch(format!("{name:.100} {problem}"));
+            // axios sends each member of an object as a field of its own.
+            if let Some((outer, _)) = name.split_once('[')
+                && checker.has_parameter(outer)
+                && whole.is_forbidden()
+            {
+                return Err(FormError::Mismatch(format!(
+                    "{name:.100} is not a parameter; send {outer} as one field of JSON"
+                )));
+            }
             let mut values = Vec::new();
             for (index, field) in fields.iter().enumerate() {
                 let parameter = if is_list { whole.item(index) } else { whole };
@@ -141,9 +150,11 @@ impl Form {
                 false => format!("{key}:{values}"),
             });
         }
+        // A form can't express null, except by omitting the field.
         for name in absent {
-            if let Some(value) = value_without_fields(checker.parameter(name)) {
-                members.push(format!("{}:{value}", Json::from(name)));
+            let parameter = checker.parameter(name);
+            if parameter.accepts("null") && !parameter.is_untyped() {
+                members.push(format!("{}:null", Json::from(name)));
             }
         }
         let arguments = Arguments(format!("{{{}}}", members.join(",")).into());
@@ -172,12 +183,19 @@ impl Form {
 }
 
 impl Field {
-    /// Whether this is an input that was left empty, and can't mean an empty string. An empty file has a file name.
+    /// Whether this is an input that was left empty, and can't mean an empty string or an empty file.
     fn is_blank(&self, parameter: Parameter<'_>) -> bool {
-        self.kind == Kind::Text
-            && self.content.is_empty()
-            && !parameter.is_untyped()
-            && (parameter.takes_bytes() || parameter.accepts("null") || !parameter.accepts("\"\""))
+        if !self.content.is_empty() || parameter.is_untyped() {
+            return false;
+        }
+        if self.kind == Kind::Text {
+            return parameter.takes_bytes()
+                || parameter.accepts("null")
+                || !parameter.accepts("\"\"");
+        }
+        // Swagger UI sends each field of JSON as a file, even an untouched one.
+        let takes_file = |it: Parameter<'_>| it.takes(JsonType::String) && !it.is_untyped();
+        !takes_file(parameter) && !takes_file(parameter.item(0))
     }
 
     /// Tables and arrays are lists of untyped items. As one such item, a whole document would silently become a single cell.
@@ -196,9 +214,7 @@ impl Field {
     fn text(&self) -> Result<&str, &'static str> {
         match (std::str::from_utf8(&self.content), self.kind) {
             (Ok(text), Kind::Text | Kind::Json) => Ok(text),
-            (Ok(text), Kind::File) if !is_utf16(&self.content) => {
-                Ok(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text))
-            }
+            (Ok(text), Kind::File) => Ok(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text)),
             _ => Err(
                 "is not UTF-8 text; save it as UTF-8, which in Excel is \"CSV UTF-8\", or let the tool take it as bytes",
             ),
@@ -269,25 +285,6 @@ impl Field {
         }
         Ok(json.map_or(string, |json| json.as_str().to_owned()))
     }
-}
-
-/// A form has no fields for null and for an empty list. A missing upload and a missing table remain errors.
-fn value_without_fields(parameter: Parameter<'_>) -> Option<&'static str> {
-    if parameter.is_untyped() {
-        None
-    } else if parameter.accepts("null") {
-        Some("null")
-    } else {
-        let item = parameter.item(0);
-        (!item.takes_bytes() && !item.is_untyped() && parameter.accepts("[]")).then_some("[]")
-    }
-}
-
-/// Without a byte order mark, ASCII text in UTF-16 is also valid UTF-8, in which every other byte is zero.
-fn is_utf16(content: &[u8]) -> bool {
-    let (pairs, rest) = content.as_chunks::<2>();
-    let has_zeros_at = |at: usize| pairs.iter().all(|pair| pair[at] == 0 && pair[1 - at] != 0);
-    pairs.len() > 1 && rest.is_empty() && (has_zeros_at(0) || has_zeros_at(1))
 }
 
 /// An upper bound for the length of text inside a JSON string.

@@ -45,7 +45,7 @@ def label(**fields):
     return call_label.sync(client=client, body=form).result
 
 
-assert label(tags=[], weights="[]") == {"image": "png", "tags": [], "note": None, "weights": []}
+assert label(tags=["a"], weights="[]") == {"image": "png", "tags": ["a"], "note": None, "weights": []}
 assert label(
     tags=["a,b", "007"],
     note="None",

@@ -146,4 +146,4 @@ def test_openapi_describes_the_forms_of_tools_that_take_bytes(api):
         "multipart/form-data": {"schema": {"$ref": "#/components/schemas/SizesForm"}},
     }
     properties = components["schemas"]["SizesForm"]["properties"]
-    assert properties == {"cover": file, "pages": {"type": "array", "items": file}}
+    assert properties == {"cover": file, "pages": {"type": "array", "items": file, "example": []}}

@@ -35,6 +35,11 @@ def test_the_forms_of_swagger_ui_and_axios_arrive_as_they_were_filled_in():
     with local_cluster(adapter="tests.api.shop_tools", workers=1) as cluster:
         command = [packages.node(), Path(__file__).with_name("form_clients.cjs"), Api.of(cluster).url]
         results = json.loads(subprocess.check_output(command, env=os.environ | {"NODE_PATH": str(modules)}))
+        form = Api.of(cluster)("GET openapi.json")["components"]["schemas"]["LabelForm"]
+    # Swagger UI invents a value for any field that has neither an example nor a default.
+    examples = {name: field["example"] for name, field in form["properties"].items() if "example" in field}
+    lists, others = ["pages", "sizes", "homes"], ["note", "grid", "home", "day", "status", "table"]
+    assert examples == {name: [] for name in lists} | dict.fromkeys(others, "")
     flat = {
         "image": "png",
         "tags": ["a,b", "c"],

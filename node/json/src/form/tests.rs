@@ -8,7 +8,6 @@ use crate::schema::budget::Budget;
 
 const BYTES: &str = r#"{"type":"string","contentEncoding":"base64"}"#;
 const BYTES_MAX: usize = 100;
-const NO_UTF8: &str = r#"x is not UTF-8 text; save it as UTF-8, which in Excel is "CSV UTF-8", or let the tool take it as bytes"#;
 
 /// Runs a check of the argument `x`. In `schema`, `BYTES` stands for the schema of bytes.
 fn with_checker<T>(schema: &str, check: impl FnOnce(&Checker) -> T) -> T {
@@ -49,12 +48,14 @@ fn fields_get_the_types_of_the_schema() {
         (r#"{"type":"string"}"#, Kind::File, "é\n", r#""é\n""#),
         (r#"{"type":"string"}"#, Kind::File, "\u{feff}email", r#""email""#),
         (r#"{"type":"string"}"#, Kind::Text, "\u{feff}a", "\"\u{feff}a\""),
-        (r#"{"type":"string"}"#, Kind::File, "a\0b\0", NO_UTF8),
-        (r#"{"type":"string"}"#, Kind::File, "ab\0c\0", r#""ab\u0000c\u0000""#),
+        (r#"{"type":"string"}"#, Kind::File, "a\0b\0", r#""a\u0000b\u0000""#),
         (r#"{"type":"array","items":{"type":"string"}}"#, Kind::File, "\u{feff}a|\u{feff}b", r#"["a","b"]"#),
         (r#"{"type":"integer"}"#, Kind::File, "\u{feff}007", "7"),
         (BYTES, Kind::File, "\u{feff}", r#"b"\xef\xbb\xbf""#),
-        (table, Kind::File, "\0[\0]", NO_UTF8),
+        (table, Kind::File, "", ""),
+        (integers, Kind::Json, "", ""),
+        (r#"{"type":"string"}"#, Kind::File, "", r#""""#),
+        (r#"{"type":"array","items":{"type":"string"}}"#, Kind::File, "", r#"[""]"#),
         (r#"{"type":"integer"}"#, Kind::Text, "1", "1"),
         (r#"{"type":"integer"}"#, Kind::Text, "", ""),
         (r#"{"type":"integer"}"#, Kind::Text, r#"1,"y":2"#, "x must have the type integer"),
@@ -126,7 +127,9 @@ fn required_argument(schema: &str, type_name: &str, fields: &str) -> String {
         r#type: type_name.into(),
         ..ParameterSpec::default()
     }];
-    let schema = format!(r#"{{"properties":{{"x":{schema}}},"required":["x"]}}"#);
+    let schema = format!(
+        r#"{{"properties":{{"x":{schema}}},"required":["x"],"additionalProperties":false}}"#
+    );
     let request = with_arguments(&schema.replace("BYTES", BYTES), |checker| {
         form.parse_arrays(checker, &parameters);
         form.check(checker, BYTES_MAX)
@@ -147,8 +150,9 @@ fn lists_and_null_arrive_as_clients_send_them() {
         (strings, "list", "x[]=a&x[]=b", r#"["a","b"]"#),
         (strings, "list", "x[]=[]", r#"["[]"]"#),
         (strings, "list", "x[]=", r#"[""]"#),
-        (strings, "list", "", "[]"),
-        (r#"{"type":"array","items":{"type":"string"},"minItems":1}"#, "list", "", missing),
+        (strings, "list", "x=[]", "[]"),
+        (strings, "list", "", missing),
+        (r#"{"type":"object"}"#, "map", "x[name]=q", "x[name] is not a parameter; send x as one field of JSON"),
         (r#"{"type":"array","items":BYTES}"#, "list", "", missing),
         (r#"{"type":["string","null"]}"#, "string", "", "null"),
         (r#"{"type":["number","null"]}"#, "float", "x=", "null"),

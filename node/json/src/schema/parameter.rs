@@ -49,6 +49,11 @@ impl<'a> Parameter<'a> {
                 .all(|value| self.accepts(value))
     }
 
+    /// Whether it accepts no value, like an unknown argument.
+    pub(crate) fn is_forbidden(self) -> bool {
+        self.id == NOTHING
+    }
+
     /// Whether text can only be an item of it.
     pub(crate) fn is_list(self) -> bool {
         self.takes(JsonType::Array) && !self.takes(JsonType::String)

@@ -16,16 +16,34 @@ pub(super) fn describe(arguments: &Value) -> Option<(Value, Map<String, Value>)>
         if let Some(description) = argument.get("description") {
             field["description"] = description.clone();
         }
-        form["properties"][name] = field;
-        encodings.extend(encoding.map(|encoding| (name.clone(), encoding)));
         // A caller sends null by omitting the field.
         if branches(argument).iter().any(is_nullable)
             && let Some(required) = form.get_mut("required").and_then(Value::as_array_mut)
         {
             required.retain(|required| required != name);
         }
+        let required = form["required"].as_array();
+        let is_required = required.is_some_and(|names| names.iter().any(|it| it == name));
+        if let Some(example) = empty_example(&field, is_required) {
+            field["example"] = example;
+        }
+        form["properties"][name] = field;
+        encodings.extend(encoding.map(|encoding| (name.clone(), encoding)));
     }
     Some((form, encodings))
+}
+
+/// Without an example or a default, Swagger UI fills in a value such as `string` or 0, and sends it if the user leaves it there.
+fn empty_example(field: &Value, is_required: bool) -> Option<Value> {
+    if field["items"]["format"] == "binary" {
+        Some(json!([]))
+    } else if is_required || field["format"] == "binary" || field.get("default").is_some() {
+        None
+    } else if branches(field).iter().any(is_list) {
+        Some(json!([]))
+    } else {
+        Some(json!(""))
+    }
 }
 
 fn file_schema(schema: &Value) -> Option<Value> {

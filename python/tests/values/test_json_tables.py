@@ -60,6 +60,12 @@ def test_undocumented_layouts_that_were_right_stay() -> None:
     assert received(pd.DataFrame, [[1, 2], [3]]).fillna(0).to_numpy().tolist() == [[1, 2], [3, 0]]
 
 
+def test_pandas_keeps_its_guess_for_nulls_and_for_maps_of_rows() -> None:
+    assert received(pd.DataFrame, {"a": [None, None]})["a"].dtype == object
+    by_row = pd.DataFrame({"a": [1], "b": [2]}, ["x"]).to_dict(orient="index")
+    assert received(pd.DataFrame, by_row).to_dict() == {"x": {"a": 1, "b": 2}}
+
+
 def test_maps_may_have_different_and_very_large_labels() -> None:
     frame = received(pd.DataFrame, {"a": {"2": ID}, "b": {"1": 1, "2": 2}})
     assert (frame["a"][2], frame["b"][2]) == (ID, 2)

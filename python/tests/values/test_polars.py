@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from polars.testing import assert_frame_equal, assert_series_equal
 
+from snakepit._tools import _table_readers
 from snakepit.errors import Invalid
 from tests.support import json_tables
 from tests.support.arguments import received
@@ -143,6 +144,38 @@ def test_undocumented_layouts_that_were_right_stay() -> None:
     for kind in (pl.DataFrame, pl.Series):
         with pytest.raises(Invalid, match="it is text"):
             received(kind, "a,b")
+
+
+def test_only_row_numbers_are_dropped() -> None:
+    sales = pd.DataFrame({"customer": ["ada", "bob"], "year": [2026, 2027], "amount": [10, 20]})
+    by_customer = received(pl.DataFrame, sales.groupby("customer")[["amount"]].sum())
+    assert by_customer.to_dicts() == [{"amount": {"ada": 10, "bob": 20}}]
+    address = {"addr": {"city": "Oslo", "zip": "1"}}
+    assert received(pl.DataFrame, address).to_dicts() == [address]
+    by_both = received(pl.DataFrame, sales.groupby(["customer", "year"]).sum())
+    assert by_both.to_dicts() == sales.to_dict("records")
+    split = {"columns": ["amount"], "index": ["ada"], "data": [[10]]}
+    assert received(pl.DataFrame, split).to_dicts() == [{"index": "ada", "amount": 10}]
+    for sent in (sales.set_index("customer")["amount"], split):
+        with pytest.raises(Invalid, match="it is a map, not a list"):
+            received(pl.Series, sent)
+
+
+@pytest.mark.parametrize("sent", [{"a": [1, 2], "b": [3, 4]}, {"0": [1, 2], "1": [3, 4]}, {"a": 1}])
+def test_a_series_leaves_columns_to_the_frame_of_its_union(sent: Any) -> None:
+    found = _table_readers.Corrections()
+    token = _table_readers.corrections.set(found)
+    try:
+        assert_frame_equal(received(pl.Series | pl.DataFrame, sent), pl.DataFrame(sent))
+    finally:
+        _table_readers.corrections.reset(token)
+    assert not found.parts
+
+
+def test_a_job_from_0_9_keeps_its_member_of_a_union() -> None:
+    assert received(pl.Series | pl.DataFrame, {"0": 1}).to_list() == [1]
+    with _table_readers.as_before():
+        assert received(pl.Series | pl.DataFrame, {"0": 1}).to_dicts() == [{"0": 1}]
 
 
 @pytest.mark.parametrize("path", ["argument", "nested argument", "job argument", "call", "job", "item"])

@@ -367,10 +367,10 @@ def test_a_job_and_its_unit_test_show_a_changed_table(function: Any, expected: l
             assert all(map(str.__contains__, warnings, expected)), warnings
 
 
-def test_a_step_keeps_a_table_with_very_large_labels(frames: Paths) -> None:
+def test_a_step_reports_a_table_with_very_large_labels(frames: Paths) -> None:
     trip = frames.send("step", pd.DataFrame({"x": [1]}, [8944500102198304826123]))
-    assert trip.arrived.index.tolist() == ["8944500102198304826123"]
-    assert "the labels" in trip.warnings[0]
+    assert trip.arrived == {"x": {"8944500102198304826123": 1}}
+    assert "arrives as a dict" in trip.warnings[0]
 
 
 def test_columns_that_were_strings_are_announced_once(

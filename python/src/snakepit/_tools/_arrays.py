@@ -57,7 +57,7 @@ def check_tables(value: object, decode: Callable[[], Any], source: str, types: s
             sent.types = _encoding.decode_json(types.encode())
         for path, table in tables:
             with _table_readers.reading(""):
-                arrived = _table("outgoing", _table_types.name_of(table), _table_types.at(sent, path))
+                arrived = _table("exact result", _table_types.name_of(table), _table_types.at(sent, path))
             _table_changes.compare(table, arrived, source)
     except Exception:
         _table_changes.warn_of_all(source)
@@ -65,10 +65,10 @@ def check_tables(value: object, decode: Callable[[], Any], source: str, types: s
 
 def is_table_of(value: Any, sent: Any) -> bool:
     """Whether a value is the table that is read from this JSON. Its own JSON can differ, as NaN does."""
-    if not (name := _table_types.name_of(value)):
+    if _table_readers.is_as_before() or not (name := _table_types.name_of(value)):
         return False
     with contextlib.suppress(Exception), _table_readers.reading(""):
-        return any(value.equals(_table(role, name, sent)) for role in ("result", "outgoing"))
+        return any(value.equals(_table(role, name, sent)) for role in ("exact result", "result"))
     return False
 
 
@@ -213,7 +213,7 @@ def _table(role: Role, name: str, value: Any) -> Any:
     """Create a table. That of a typed result has a description, unless its worker is older."""
     types = getattr(value, "types", None)
     if isinstance(types, _table_types.Described):
-        return _described_table(name, dict(value) if isinstance(value, dict) else list(value), *types)
+        return _described_table(role, name, dict(value) if isinstance(value, dict) else list(value), *types)
     # An entire argument from pandas has its types.
     if types and name == "pandas.Index":
         return _labels(value, types["index_levels"])
@@ -224,10 +224,10 @@ def _table(role: Role, name: str, value: Any) -> Any:
     return _table_readers.read(role, name, value)
 
 
-def _described_table(name: str, form: Any, described: dict[str, Any], source: str) -> Any:
+def _described_table(role: Role, name: str, form: Any, described: dict[str, Any], source: str) -> Any:
     def read(source: str) -> Any:
         with _table_readers.reading(source):
-            return _table_readers.read("result", name, form)
+            return _table_readers.read(role, name, form)
 
     if described["type"] != name:
         return read(source)
@@ -241,7 +241,7 @@ def _described_table(name: str, form: Any, described: dict[str, Any], source: st
         _table_changes.warn_of_all(source)
         return read("")
     _table_changes.warn(table, changed, source)
-    if not _table_readers.is_in_job():
+    if role != "result" or not _table_readers.is_in_job():
         _table_changes.announce(table, _table_types.unlike_json(described), source)
         return table
     # A job may have passed this table to a step before, whose stored result is found by its arguments.

@@ -138,7 +138,10 @@ class Readers:
 
     def _library_reader(self, parsed: Type) -> Reader:
         """The reader of an array or a table, which pydantic can't create."""
-        return self._array(parsed) if parsed.kind == "array" else self._constructor(parsed) or unchanged
+        if parsed.kind == "array":
+            return self._array(parsed)
+        is_result = self._strict and not self._wants_limits
+        return _arrays.maker_of(parsed, "exact result" if is_result else "argument") or unchanged
 
     def _annotated(self, parsed: Type) -> Reader | None:
         inner = parsed.args[0]
@@ -268,7 +271,7 @@ class Readers:
             return checked(kind, kind.fromisoformat)
         if not self._strict or self._wants_limits:
             return _arrays.maker_of(parsed)
-        return _arrays.maker_of(parsed, "outgoing" if self._typed else "result")
+        return _arrays.maker_of(parsed, "exact result" if self._typed else "result")
 
     def _named(self, parsed: Type) -> Reader | None:
         kind = parsed.origin

@@ -13,6 +13,7 @@ import itertools
 import operator
 import re
 import sys
+from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from snakepit._tools import _exact_columns
@@ -57,19 +58,17 @@ def infer(name: str, value: Any) -> Any:
     make = getattr(sys.modules[library], kind)
     if library == "polars" or kind == "Index" or not isinstance(value, dict):
         return make(value)
-    frame_class = sys.modules[library].DataFrame
-    if value.keys() == TIGHT:
-        # pandas doesn't recognize a MultiIndex with one level.
-        flat = {axis: _cells(value[axis], 0) for axis in _AXES if has_one_level(value[axis])}
-        frame = frame_class.from_dict(value | flat, orient="tight")
-        for axis in flat:
-            setattr(frame, axis, sys.modules[library].MultiIndex.from_arrays([getattr(frame, axis)]))
-    else:
-        frame = frame_class(value if kind == "DataFrame" else {None: dict(value)})
-        if all(isinstance(label, str) and _WHOLE.fullmatch(label) for label in frame.index):
+    if value.keys() != TIGHT:
+        table = _from_map(kind, value)
+        if _are_whole(table.index):
             # The keys of a map are text, but rows usually have numbers.
-            with contextlib.suppress(OverflowError):
-                frame.index = frame.index.astype("int64")
+            table.index = table.index.astype("int64")
+        return table
+    # pandas doesn't recognize a MultiIndex with one level.
+    flat = {axis: _cells(value[axis], 0) for axis in _AXES if has_one_level(value[axis])}
+    frame = sys.modules[library].DataFrame.from_dict(value | flat, orient="tight")
+    for axis in flat:
+        setattr(frame, axis, sys.modules[library].MultiIndex.from_arrays([getattr(frame, axis)]))
     return frame if kind == "DataFrame" else frame.iloc[:, 0]
 
 
@@ -97,6 +96,10 @@ def _as_tight(kind: str, value: dict[str, Any]) -> dict[str, Any] | None:
     if not has_shape or not (columns or value.keys() == TIGHT):
         return None
     return {"index": index, "index_names": _no_names(index), "column_names": _no_names(columns)} | value
+
+
+def _are_whole(keys: Iterable[Any]) -> bool:
+    return all(isinstance(key, str) and _WHOLE.fullmatch(key) for key in keys)
 
 
 def _no_names(labels: list[Any]) -> list[None]:
@@ -132,7 +135,15 @@ def _read_pandas(kind: str, value: Any, tight: dict[str, Any] | None) -> Reading
     first = next(iter(value), None) if kind == "DataFrame" and isinstance(value, list) else None
     rows = _rows(value, first) if type(first) in (list, dict) else None
     if tight is None:
-        table = infer(f"pandas.{kind}", rows or value)
+        try:
+            table = infer(f"pandas.{kind}", rows or value)
+        except OverflowError:
+            if not isinstance(value, dict):
+                raise
+            # Row labels beyond 64 bits stay text.
+            table, corrected = _from_map(kind, value), [None]
+        if rows is not None and rows is not value and None in value:
+            corrected = [None]
     else:
         table = infer(f"pandas.{kind}", tight)
         is_changed = [_unround_labels(table, axis, tight[axis]) for axis in _AXES[: table.ndim]]
@@ -160,6 +171,11 @@ def _read_pandas(kind: str, value: Any, tight: dict[str, Any] | None) -> Reading
             corrected.append(n)
     # The copy is consolidated. pandas warns when a column is added to a fragmented frame.
     return Reading(table.copy() if corrected else table, corrected, [])
+
+
+def _from_map(kind: str, value: dict[str, Any]) -> Any:
+    make = sys.modules["pandas"].DataFrame
+    return make(value) if kind == "DataFrame" else make({None: dict(value)}).iloc[:, 0]
 
 
 def _unround_labels(table: Any, axis: str, labels: list[Any]) -> bool:
@@ -202,9 +218,7 @@ def _read_polars(kind: str, value: Any, tight: dict[str, Any] | None) -> Reading
     elif isinstance(value, list):
         columns = _Columns({"": value})
     else:
-        columns = _Columns(
-            {"": _cells(tight["data"], 0) if tight else list(value.values())}, is_guessed=False
-        )
+        columns = _Columns({"": _series_cells(value, tight)}, is_guessed=False)
     if not columns.cells and columns.is_guessed:
         return Reading(polars.DataFrame(value), [], [])
     corrected: list[int | None] = [] if columns.is_guessed else [None]
@@ -220,20 +234,41 @@ def _read_polars(kind: str, value: Any, tight: dict[str, Any] | None) -> Reading
     return Reading(made[""] if kind == "Series" else polars.DataFrame(made), corrected, lossy)
 
 
+def _series_cells(value: dict[str, Any], tight: dict[str, Any] | None) -> list[Any]:
+    """The cells of a pandas Series whose rows have numbers."""
+    if tight is not None and _has_row_numbers(tight):
+        return _cells(tight["data"], 0)
+    if tight is None and _are_whole(value) and {list, dict}.isdisjoint(map(type, value.values())):
+        return list(value.values())
+    raise ValueError("it is a map, not a list")
+
+
+def _has_row_numbers(tight: dict[str, Any]) -> bool:
+    return {int}.issuperset(map(type, tight["index"]))
+
+
 def _tight_columns(tight: dict[str, Any]) -> _Columns:
-    names = list(map(str, tight["columns"]))
-    if len(set(names)) < len(names):
-        raise ValueError(
-            f"it has the column {collections.Counter(names).most_common(1)[0][0]!r} more than once"
-        )
-    return _Columns({name: _cells(tight["data"], n) for n, name in enumerate(names)}, is_guessed=False)
+    columns = [(str(name), _cells(tight["data"], n)) for n, name in enumerate(tight["columns"])]
+    if not _has_row_numbers(tight):
+        # Other labels are data, so they become the first columns, as with pandas' `reset_index`.
+        labels = [label if isinstance(label, list) else [label] for label in tight["index"]]
+        names = tight["index_names"]
+        unnamed = ["index"] if len(names) == 1 else [f"level_{n}" for n in range(len(names))]
+        columns[:0] = [
+            (str(unnamed[n] if it is None else it), _cells(labels, n)) for n, it in enumerate(names)
+        ]
+    if len(cells := dict(columns)) < len(columns):
+        [(name, _)] = collections.Counter(name for name, _ in columns).most_common(1)
+        raise ValueError(f"it has the column {name!r} more than once")
+    return _Columns(cells, is_guessed=False)
 
 
 def _columns(value: list[Any] | dict[str, Any]) -> _Columns:
     if isinstance(value, dict):
-        if not value or not all(isinstance(column, dict) for column in value.values()):
+        is_maps = bool(value) and all(isinstance(column, dict) for column in value.values())
+        # Only row numbers may be dropped. Polars keeps other keys, as the fields of one row of structs.
+        if not is_maps or not _are_whole(labels := dict.fromkeys(itertools.chain(*value.values()))):
             return _Columns(value)
-        labels = dict.fromkeys(itertools.chain(*value.values()))
         return _Columns({name: list(map(it.get, labels)) for name, it in value.items()}, is_guessed=False)
     first = next((row for row in value if row is not None), None)
     if type(first) is list:

@@ -15,21 +15,21 @@ from typing import Any, Final, Literal
 from snakepit._running import current, workflow_body
 from snakepit._tools import _table_changes, _table_json
 
-# What a table is to the code that reads it. An `outgoing` one is a tool's own result, before it is sent.
-Role = Literal["argument", "result", "outgoing"]
+# What a table is to the code that reads it. No step of an earlier release can depend on an `exact result`:
+# it is a tool's own before it is sent, or it is in a pydantic model, which those releases rejected.
+Role = Literal["argument", "result", "exact result"]
 
 
 @dataclass(slots=True)
 class Corrections:
     """The parts of a job's arguments that earlier releases read differently."""
 
-    # Whether to read them as those releases did.
-    are_undone: bool = False
     parts: list[str] = field(default_factory=list)
 
 
 # Set while the arguments of a job are read.
 corrections: Final[ContextVar[Corrections | None]] = ContextVar("snakepit_corrections", default=None)
+_is_as_before: Final = ContextVar("snakepit_tables_as_before", default=False)
 _source: Final = ContextVar("snakepit_table_source", default="a result")
 
 
@@ -43,6 +43,21 @@ def reading(source: str) -> Iterator[None]:
         _source.reset(token)
 
 
+@contextlib.contextmanager
+def as_before() -> Iterator[None]:
+    """Read tables as 0.9.0 did, and reject those that it rejected."""
+    token = _is_as_before.set(True)
+    try:
+        yield
+    finally:
+        _is_as_before.reset(token)
+
+
+def is_as_before() -> bool:
+    """Whether the caller is inside `as_before`."""
+    return _is_as_before.get()
+
+
 def is_in_job() -> bool:
     """Whether the caller can pass what it reads to stored steps."""
     return workflow_body.get() is not None or ((call := current.get()) is not None and call.job is not None)
@@ -51,7 +66,7 @@ def is_in_job() -> bool:
 def read(role: Role, name: str, value: Any) -> Any:
     """Create the table whose class has this name. Raises ValueError, or whatever its library raises."""
     if role == "argument":
-        return _read_argument(name, value)
+        return _table_json.infer(name, value) if is_as_before() else _read_argument(name, value)
     source = _source.get()
     try:
         table, corrected, lossy = _table_json.read(name, value)
@@ -60,25 +75,26 @@ def read(role: Role, name: str, value: Any) -> Any:
             raise
         _table_changes.warn_of_all(source)
         return table
-    if corrected and role == "result" and is_in_job() and (as_before := _inferred(name, value)) is not None:
-        _table_changes.warn(table, corrected, source)
-        return as_before
+    if corrected and role == "result" and (is_as_before() or is_in_job()):
+        inferred = _table_json.infer(name, value) if is_as_before() else _inferred(name, value)
+        if inferred is not None:
+            _table_changes.warn(table, corrected, source)
+            return inferred
     _table_changes.warn(table, lossy, source)
     return table
 
 
 def _read_argument(name: str, value: Any) -> Any:
     found = corrections.get()
-    if found is not None and found.are_undone and (table := _inferred(name, value)) is not None:
-        return table
-    parts = "its layout"
     try:
         table, corrected, lossy = _table_json.read(name, value)
-        parts = _table_changes.describe(table, corrected)
-    finally:
+    except Exception:
         # Earlier releases accepted some tables that are rejected now.
-        if parts and found is not None:
-            found.parts.append(parts)
+        if found is not None and _inferred(name, value) is not None:
+            found.parts.append("its layout")
+        raise
+    if corrected and found is not None:
+        found.parts.append(_table_changes.describe(table, corrected))
     if lossy:
         subject = f"the column {table.columns[lossy[0]]!r}" if name.endswith("DataFrame") else "it"
         raise ValueError(f"{subject} has values that no single dtype can hold, so some would change")

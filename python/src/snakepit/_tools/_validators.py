@@ -9,7 +9,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from snakepit._tools import _arrays
+from snakepit._tools import _arrays, _table_readers
 from snakepit._tools._conversion import Reader, checked, map_parts
 from snakepit._tools._types import Type
 from snakepit._values import _models
@@ -50,19 +50,20 @@ class Validator:
         has_other_keys = any(
             _renamed(one) or (one.computed and "closed" in self.traits) for one in self._type.within()
         )
-        return has_other_keys or self._is_strict or "array" in self._type.kinds or self._has_tables
+        return has_other_keys or self._is_strict or "array" in self._type.kinds
 
     @functools.cached_property
     def _has_tables(self) -> bool:
-        return _arrays.has_tables(self._type)
+        return self._make_array is not None and _arrays.has_tables(self._type)
 
     def _validate(self, value: Any) -> Any:
-        if not self._needs_retry:
+        makes_tables = self._has_tables and not _table_readers.is_as_before()
+        if not self._needs_retry and not makes_tables:
             return self._python(value)
         try:
             return self._python(copy.deepcopy(value) if "code" in self.traits else value)
         except ValueError:
-            if self._has_tables:
+            if makes_tables:
                 # This comes first, because the other conversions would drop a table's description.
                 value = _arrays.at_tables(self._type, value, self._array)
             value = _arrays.at_arrays(self._type, as_input(self._type, value), self._array)

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from snakepit._proto.session_v1_pb2 import PutStepRequest, StepResult
 from snakepit._running import warn_once
-from snakepit._tools._table_readers import Corrections, corrections
+from snakepit._tools._table_readers import Corrections, as_before, corrections
 from snakepit._values import _tool_values
 from snakepit.errors import Invalid
 from snakepit.worker._calls._invocation import Invocation
@@ -41,7 +41,8 @@ def read(invocation: Invocation, convert: Callable[[], dict[str, Any]]) -> dict[
     )
     warn_once(message)
     invocation.note_loss(message, subject)
-    return _convert(convert, Corrections(are_undone=True))
+    with as_before():
+        return convert()
 
 
 def explain_block(invocation: Invocation, reason: str) -> str:

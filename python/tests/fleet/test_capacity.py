@@ -59,7 +59,7 @@ def test_serve_takes_jobs_from_one_node_at_a_time(site: Site, gate: Gate) -> Non
     wait_until(lambda: len(site.effects("begin")) == 4)
     [node] = {it.node_id for it in site.client.jobs(state="running")}
     assert len(list(site.client.jobs(state="running"))) == 4
-    assert "busy" in jobs[-1].status().reason
+    wait_until(lambda: "busy" in jobs[-1].status().reason)
     site.command("job", "pause", "--node", str(node))
     try:
         gate.open()

@@ -109,7 +109,7 @@ fn a_retry_waits_for_slow_workers_once_they_have_succeeded() {
     let starts = |bench: &mut Bench, has_failed| {
         let (key, mut granted) = bench.reserve(JobTerms {
             has_failed,
-            timeout: TIMEOUT,
+            timeout: Duration::from_secs(60),
             ..JobTerms::default()
         });
         let answer = granted.try_recv();

@@ -24,7 +24,7 @@ pub(super) async fn run(seed: u64, scenario: usize) -> Result<Cluster, String> {
         0 => [&[Old], &[Old], &[New]],
         _ => [&[Old, New], &[], &[Old]],
     };
-    let (rate, is_predictable) = (if scenario < 2 { 0 } else { 5 }, scenario % 3 == 0);
+    let (rate, is_predictable) = (if scenario < 2 { 0 } else { 5 }, scenario.is_multiple_of(3));
     let cluster = Cluster::start(
         seed,
         Layout {

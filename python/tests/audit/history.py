@@ -145,11 +145,12 @@ def facts(event: LogEvent, log: list[LogEvent]) -> list[dict[str, set[Any]]]:
     is_call = event.kind.startswith("Call")
     is_call |= event.kind in ("JobSubmitted", "JobStarted", "JobPostponed", "JobEnded")
     call = change if is_call else {}
-    question = log[int(change["question"]) - 1].cause.tool if event.kind == "JobAnswered" else None
+    has_submit = event.kind.startswith("Job") and "submitted" in change
+    submit = log[int(change["submitted"]) - 1].change if has_submit else {}
     own = {
         "session": {event.session_id, call.get("of_session")},
         "principal": {cause.principal},
-        "tool": {cause.tool, call.get("tool"), question},
+        "tool": {cause.tool, call.get("tool"), submit.get("tool")},
         "worker": {cause.worker, call.get("worker")},
         "code": {cause.code, call.get("code")},
         "call": {cause.call_id, call.get("call_id")},

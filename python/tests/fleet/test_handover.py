@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -119,7 +120,8 @@ def test_only_a_fleet_hands_a_workflow_over_after_sigterm(site: Site, gates: lis
 
 
 def test_a_stopping_node_hands_its_workflows_over(site: Site, gates: list[Hold]) -> None:
-    site.command("pool", "add", "own", "--adapter", ADAPTER, "--size", "1", "--set", "drain_timeout_ms=60000")
+    pool = ("--adapter", ADAPTER, "--python", sys.executable, "--size", "1")
+    site.command("pool", "add", "own", *pool, "--set", "drain_timeout_ms=60000")
     site.wait_for_tool("in_order")
     job = site.new_session().submit("in_order", gates=[gate.path for gate in gates], timeout_s=FOREVER_S)
     gates[0].wait()

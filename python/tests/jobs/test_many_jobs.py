@@ -95,7 +95,8 @@ def test_doctor_and_the_console_find_failures_and_schedules(shop: LocalCluster) 
 
 
 def test_an_unfinished_search_does_not_look_empty(shop: LocalCluster) -> None:
-    page = console(shop, "/jobs?tool=fail")
+    assert "The search is not finished" not in console(shop, "/jobs?tool=fail"), "tools have an index"
+    page = console(shop, "/jobs?name=fails")
     assert "The search is not finished" in page
     assert "Search further" in page
 

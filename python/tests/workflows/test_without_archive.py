@@ -144,6 +144,10 @@ def programs() -> list[tuple[str, list[str], int]]:
         program = dice.choices(kinds, k=5)
         cut = dice.randrange(len(program))
         program[cut] = dice.choice([kind for kind in kinds if kind in WAITS])
+        if tool == "as_job":
+            # A plain job can't wait for its child, so it reads the result only after another wait.
+            first = next(number for number, kind in enumerate(program) if kind in WAITS)
+            program[:first] = ["step" if kind == "child" else kind for kind in program[:first]]
         found.append((tool, program, cut))
     return found
 

@@ -66,7 +66,10 @@ def test_old_code_hardly_uses_up_a_rate(site: Site, arguments: dict[str, str], d
 
 def test_all_versions_keep_to_the_lowest_rate(site: Site) -> None:
     site.add_fleet()
-    update(site, site.start, old=(1, 2), new=3)
+    # A request that is already at the leader has the former rate, so the lower one connects first.
+    update(site, site.start, old=(), new=3)
+    old = site.start(site.project(), site.on_node(1))
+    wait_until(lambda: site.client.call("pid").value == old.pid)
     jobs = [site.client.submit("slowed") for _ in range(3)]
     starts = [job.result(WAIT_S) for job in jobs]
     # The old rate would allow all three at once.

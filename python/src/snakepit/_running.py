@@ -47,6 +47,13 @@ class StopRequest:
         for listener in self.listeners.copy():
             listener()
 
+    def note_cut(self) -> None:
+        """If the request is set, record that the calling code has noticed it, and so may have ended early."""
+        if self.is_set:
+            self.cuts += 1
+            if (step := workflow_step.get()) is not None and step.stop_request is self:
+                step.interrupt()
+
 
 class Running(Protocol):
     """What code inside a call can use."""
@@ -211,6 +218,18 @@ class WorkflowStep(Protocol):
 
     def warn_of_uncommitted_changes(self) -> None:
         """Report that the step has ended without committing or rolling back its database changes."""
+        ...
+
+    def emit(self, session_id: str, name: str, value: object) -> None:
+        """Add to this try's part of a list."""
+        ...
+
+    def interrupt(self) -> None:
+        """Save this try's parts as interrupted, even if the step returns."""
+        ...
+
+    def discard_parts(self) -> None:
+        """Drop what this try has emitted so far, even if the step returns."""
         ...
 
     def handle(self, method: Any, request: Any) -> Generator[Any, Any, Any]:

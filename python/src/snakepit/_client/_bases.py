@@ -16,11 +16,29 @@ from snakepit._client._sender import AsyncSender, Sender
 from snakepit._client._traces import short_traces
 from snakepit._client._transaction import AsyncTransaction, Transaction
 from snakepit._client._views import AsyncViews, Attributes, Views
-from snakepit._running import workflow_body
-from snakepit.errors import Conflict, ProgramNotFoundError
+from snakepit._running import workflow_body, workflow_step
+from snakepit._tools._durable import mark_final
+from snakepit.errors import Conflict, Invalid, ProgramNotFoundError, Refused
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+
+def _emit(scope: Scope, name: str, value: object) -> None:
+    if (body := workflow_body.get()) is not None:
+        body.refuse("the workflow's function can't emit", "use append, or move that into a step")
+    try:
+        if (step := workflow_step.get()) is None:
+            raise Refused(
+                "emit works only in a step of a @workflow",
+                hint="in other jobs, use yield or append; "
+                "in a step's thread, use contextvars.copy_context().run",
+            )
+        step.emit(scope.id, name, value)
+    except (Invalid, Refused) as error:
+        # Another try would pay for the same output again.
+        mark_final(error)
+        raise
 
 
 @short_traces
@@ -62,6 +80,15 @@ class SessionBase(Views):
                 time.sleep(attempts.pause_s(conflict))
             else:
                 return result
+
+    def emit(self, name: str, value: object) -> None:
+        """In a workflow's step, stream a value to the watches of the list `name` that ask for drafts.
+
+        A string extends the `text` of the step's part, and any other value replaces its `data`. The part is
+        appended to the list with the step's result, or discarded if the try fails. A try can emit 1 MiB of
+        text, to at most 16 variables, and `data` can have 64 KiB. This never blocks.
+        """
+        _emit(self._scope, name, value)
 
     @property
     def v(self) -> Attributes:
@@ -132,6 +159,15 @@ class AsyncSessionBase(AsyncViews):
                 await asyncio.sleep(attempts.pause_s(conflict))
             else:
                 return result
+
+    def emit(self, name: str, value: object) -> None:
+        """In a workflow's step, stream a value to the watches of the list `name` that ask for drafts.
+
+        A string extends the `text` of the step's part, and any other value replaces its `data`. The part is
+        appended to the list with the step's result, or discarded if the try fails. A try can emit 1 MiB of
+        text, to at most 16 variables, and `data` can have 64 KiB. This never blocks, so don't await it.
+        """
+        _emit(self._scope, name, value)
 
     async def keys(self) -> AsyncIterator[str]:
         """Return all variable names without reading their values."""

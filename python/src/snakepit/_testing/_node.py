@@ -35,6 +35,7 @@ from snakepit._transport import _methods
 from snakepit._transport._base_endpoints import BaseEndpoints
 from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._methods import A, Method, Q
+from snakepit._values import _encoding
 
 if TYPE_CHECKING:
     from snakepit.worker._calls._invocation import Invocation
@@ -193,8 +194,15 @@ class Node:
         with self._memory.lock:
             job = self.jobs.running(invocation.call.job, invocation.call.call_id)
             job.items.add(progress)
-            job.shown.progress.CopyFrom(progress.value)
-            job.shown.binary_progress = progress.binary_value
+            value, payload = progress.value, progress.binary_value
+            if invocation.entry.is_workflow:
+                # Its items are drafts, and only their data is progress.
+                if "data" not in (draft := _encoding.decode(value)):
+                    return
+                value, data = _encoding.encode(draft["data"])
+                payload = data or b""
+            job.shown.progress.CopyFrom(value)
+            job.shown.binary_progress = payload
 
     def stream(self, method: Method[Q, A], request: Q) -> ChunkStream | JobStream:
         """The items of a streaming tool or a job. Other streams, such as watches, are not supported."""

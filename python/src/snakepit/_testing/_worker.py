@@ -165,6 +165,10 @@ class Worker:
         except errors.Refused as error:
             attempt.stop_reason = (CANCELLED, error.message)
 
+    def is_congested(self, _sequence: int) -> bool:
+        """Never, because there is no connection."""
+        return False
+
     def end_progress(self, sequence: int) -> None:
         """Does nothing, because no progress is held back."""
 

@@ -53,7 +53,7 @@ class InterruptibleReader:
         finally:
             self._finished.set()
             self._request.listeners.remove(self._interrupt)
-            self._request.cuts += self._request.is_set
+            self._request.note_cut()
 
     def _next(self, items: Iterator[T]) -> T:
         with self._handling_signal() if self._can_interrupt else contextlib.nullcontext():

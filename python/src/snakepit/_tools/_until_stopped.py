@@ -242,7 +242,7 @@ async def _read_async(stream: Any, request: StopRequest) -> abc.AsyncGenerator[A
             yield item
     finally:
         request.listeners.remove(listener)
-        request.cuts += request.is_set
+        request.note_cut()
         for part in (stream,) if items is stream else (items, stream):
             await close_async(part)
 
@@ -338,7 +338,7 @@ def _read_on_thread(stream: Iterable[T], request: StopRequest, timeout_s: float 
                 return
     finally:
         request.listeners.remove(listener)
-        request.cuts += request.is_set
+        request.note_cut()
         wanted.put(False)
         if result is None:
             # The reader may be blocked. Closing its connection can end that, but can also block.

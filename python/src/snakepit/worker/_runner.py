@@ -58,6 +58,7 @@ class Runner:
         self._callbacks = callbacks
         self._streams = Streams(self._interface, outbox, tools, bytes_max)
         self._tools = tools
+        self._outbox = outbox
         self._telemetry = telemetry or Telemetry()
         self._bytes_max = bytes_max
         self._logs_failures = logs_failures
@@ -150,6 +151,7 @@ class Runner:
             self._tools,
             self._host.code,
             scope=request_scope,
+            outbox=self._outbox,
         )
         try:
             return attempt.run(self._report_unsafe_replay)

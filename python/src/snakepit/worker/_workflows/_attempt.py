@@ -17,6 +17,7 @@ from snakepit.worker._jobs import _table_arguments
 from snakepit.worker._jobs._attempts import Unfinished, leaves
 from snakepit.worker._runtime import _output
 from snakepit.worker._runtime._tool_loop import ToolLoop
+from snakepit.worker._wire._outbox import Outbox
 from snakepit.worker._workflows import _mistakes
 from snakepit.worker._workflows._body import Body
 from snakepit.worker._workflows._branches import Guess, with_best_guess
@@ -25,6 +26,7 @@ from snakepit.worker._workflows._journal import ClusterJournal
 from snakepit.worker._workflows._loop import ReplayLoop, RunningLoop
 from snakepit.worker._workflows._model import Abort, Verdict
 from snakepit.worker._workflows._outcomes import canonical
+from snakepit.worker._workflows._parts import DraftSender
 from snakepit.worker._workflows._requests import arguments_of, plain
 from snakepit.worker._workflows._step_runner import RequestScope, StepRunner
 
@@ -51,7 +53,10 @@ class Check(NamedTuple):
 
 
 class Attempt:
-    """`call` decodes the invocation's arguments and calls the function. `encode` encodes its result."""
+    """`call` decodes the invocation's arguments and calls the function. `encode` encodes its result.
+
+    `outbox` gets the drafts of its steps. `check` and `fits` run no step, so they need none.
+    """
 
     def __init__(
         self,
@@ -62,6 +67,7 @@ class Attempt:
         release: str,
         *,
         scope: RequestScope,
+        outbox: Outbox | None = None,
     ) -> None:
         _output.drop_repeated_records()
         self._invocation = invocation
@@ -70,6 +76,7 @@ class Attempt:
         self._tools = tools
         self._release = release
         self._scope = scope
+        self._sender = DraftSender(invocation, outbox)
 
     def run(self, report_unsafe: Callable[[str], None] | None) -> Any:
         """Return the function's result, or raise its exception or `Unfinished`.
@@ -131,7 +138,7 @@ class Attempt:
 
     def _run_with(self, guess: Guess, journal: ClusterJournal, *, is_dry_run: bool) -> _Run:
         invocation = self._invocation
-        steps = StepRunner(invocation, journal, self._tools, self._scope, guess.answers)
+        steps = StepRunner(invocation, journal, self._tools, self._scope, guess.answers, sender=self._sender)
         engine = Engine(
             journal.history,
             journal,

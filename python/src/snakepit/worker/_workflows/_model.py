@@ -98,6 +98,18 @@ class Changes(NamedTuple):
     attempts: Attempts | None = None
 
 
+class Drafts(Protocol):
+    """What readers have seen of the parts that a try has emitted."""
+
+    def confirm(self, changed: Mapping[str, pb.Changed]) -> None:
+        """Tell readers that the parts were saved by the commit with this response."""
+        ...
+
+    def discard(self) -> None:
+        """Tell readers that the parts won't be saved."""
+        ...
+
+
 @dataclass(slots=True)
 class Outcome:
     """How an operation, or one try of it, has ended. The engine doesn't look at `value` or `changes`."""
@@ -111,6 +123,9 @@ class Outcome:
     retry: Retry | None = None
     # Whether the code has noticed a request to stop, through `stopped` or `until_stopped`.
     saw_stop: bool = False
+    # Set if `changes` has parts. If those are interrupted and get rejected, `without_parts` is recorded.
+    drafts: Drafts | None = None
+    without_parts: Outcome | None = None
 
 
 CANCELLED: Final = Outcome("cancelled")

@@ -305,13 +305,20 @@ class Recorder:
 
     def _record_end(self, operation: Operation, outcome: Outcome) -> Entry:
         try:
-            return self._record(
+            end = self._record(
                 Entry("end", outcome=outcome, saw_stop=outcome.saw_stop), operation, outcome.changes
             )
         except Rejected as rejected:
+            if outcome.drafts is not None:
+                outcome.drafts.discard()
+            if outcome.without_parts is not None:
+                return self._record_end(operation, outcome.without_parts)
             if rejected.outcome is None:
                 raise
             return self._record(Entry("end", outcome=rejected.outcome), operation)
+        if outcome.drafts is not None and end.outcome is not None and end.outcome.value is not None:
+            outcome.drafts.confirm(end.outcome.value.changed)
+        return end
 
     def _record(
         self, entry: Entry, operation: Operation | None = None, changes: Changes | None = None

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import dataclasses
+from collections.abc import Container, Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
@@ -18,19 +19,29 @@ from snakepit._values._codec import type_name
 from snakepit.errors import Invalid, Refused
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._jobs._hazards import warn_of_loss
-from snakepit.worker._workflows import _writes
+from snakepit.worker._workflows import _outcomes, _writes
 from snakepit.worker._workflows._journal import ClusterJournal
-from snakepit.worker._workflows._model import StepCall
+from snakepit.worker._workflows._model import Changes, Outcome, StepCall
+from snakepit.worker._workflows._parts import DraftSender, Parts
 
 _MISSING: Final = object()
+_PART_ID_CHARS: Final = 16
 
 
 class StepSession:
     """One try of a step. Requests that aren't about variables or submits take effect at once."""
 
     def __init__(
-        self, invocation: Invocation, journal: ClusterJournal, step: StepCall, answers: Mapping[str, bool]
+        self,
+        invocation: Invocation,
+        journal: ClusterJournal,
+        step: StepCall,
+        answers: Mapping[str, bool],
+        sender: DraftSender,
     ) -> None:
+        self._sender = sender
+        self._parts: Parts | None = None
+        self._is_interrupted = False
         self._answers = answers
         self._journal = journal
         self._name = step.name
@@ -68,7 +79,7 @@ class StepSession:
         # Nodes before 0.7.0 don't tell a running workflow.
         if request is None or not self._journal.settings.HasField("is_stopped"):
             return self._journal.is_stopped()
-        request.cuts += request.is_set
+        request.note_cut()
         return request.is_set
 
     def warn_of_uncommitted_changes(self) -> None:
@@ -79,17 +90,78 @@ class StepSession:
             "committed by other work; hint: commit or roll back in the step that makes them",
         )
 
-    def close(self) -> sessions.CommitRequest | None:
-        """End the try, and return its changes."""
+    def emit(self, session_id: str, name: str, value: object) -> None:
+        """Add to this try's part of a list."""
+        if session_id != self._invocation.call.session_id:
+            raise Refused("a step can emit only to its job's session", hint="use append for other sessions")
+        with self._sender.lock:
+            # This precedes the check, so that `with_parts` can't miss a part that another thread begins.
+            self._parts = self._parts or Parts(self._sender, self._name, self._part_id)
+            self._check_open()
+            self._parts.add(name, value)
+
+    def _part_id(self, name: str) -> str:
+        return self._journal.derive(f"{self._key}>{name}")[:_PART_ID_CHARS]
+
+    def interrupt(self) -> None:
+        """Save this try's parts as interrupted, even if the step returns."""
+        self._is_interrupted |= not self._is_closed
+
+    def discard_parts(self) -> None:
+        """Drop what this try has emitted so far, even if the step returns."""
+        with self._sender.lock:
+            if self._parts is not None and not self._is_closed:
+                self._parts.discard()
+
+    def close(self) -> None:
+        """End the try. It can no longer write or emit."""
         self._is_closed = True
-        if not self._drafts and not self._submits:
+
+    def changes(self) -> Changes | None:
+        """The writes and submits of a closed try, without its parts."""
+        return self._as_changes(self._drafts, self._deleted, self._submits)
+
+    def with_parts(self, outcome: Outcome) -> Outcome:
+        """The outcome of a closed try, whose changes also save its parts. A failure discards them."""
+        if (parts := self._parts) is None:
+            return outcome
+        is_interrupted = self._is_interrupted or outcome.status == "cancelled"
+        items = parts.items(is_interrupted=is_interrupted)
+        if not items or outcome.status not in ("ok", "cancelled"):
+            parts.discard()
+            return outcome
+        try:
+            changes = self._changes_with(items, keeps_writes=outcome.status == "ok")
+        except Invalid as error:
+            # The step has made the variable something other than a list.
+            parts.discard()
+            return outcome if is_interrupted else _outcomes.failure(error)
+        without_parts = outcome if is_interrupted else None
+        return dataclasses.replace(outcome, changes=changes, drafts=parts, without_parts=without_parts)
+
+    def _changes_with(self, items: Mapping[str, object], *, keeps_writes: bool) -> Changes | None:
+        drafts = dict(self._drafts) if keeps_writes else {}
+        for name, item in items.items():
+            draft = Draft(self._scope)
+            if name in drafts:
+                draft.apply((name, drafts[name].pending(name)))
+            draft.extend(name, [item])
+            drafts[name] = draft
+        if keeps_writes:
+            return self._as_changes(drafts, self._deleted, self._submits)
+        return self._as_changes(drafts, (), [])
+
+    def _as_changes(
+        self, drafts: Mapping[str, Draft], deleted: Container[str], submits: list[sessions.Submit]
+    ) -> Changes | None:
+        if not drafts and not submits:
             return None
-        request = sessions.CommitRequest(session_id=self._scope.session_id, submits=self._submits)
-        for name, draft in self._drafts.items():
-            if name in self._deleted:
+        request = sessions.CommitRequest(session_id=self._scope.session_id, submits=submits)
+        for name, draft in drafts.items():
+            if name in deleted:
                 request.changes.add(name=name, delete=True)
             request.changes.extend((draft.request() or sessions.CommitRequest()).changes)
-        return request
+        return Changes(request)
 
     def handle(self, method: Method[Any, Any], request: Any) -> Steps[Any]:
         """The requests that stand for one request of the step."""

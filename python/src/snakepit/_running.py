@@ -220,6 +220,10 @@ class WorkflowStep(Protocol):
         """Report that the step has ended without committing or rolling back its database changes."""
         ...
 
+    def has_submitted(self, job_id: str) -> bool:
+        """Whether this try has submitted a job, which exists only once the step has returned."""
+        ...
+
     def emit(self, session_id: str, name: str, value: object) -> None:
         """Add to this try's part of a list."""
         ...

@@ -9,6 +9,7 @@ import pytest
 from snakepit import RetryLater, Session, _running, current_job, step
 from snakepit._testing._jobs import Jobs
 from snakepit._testing._journals import Journal
+from snakepit._testing._node import Node
 from snakepit.errors import Invalid, Refused, ToolError, Unknown
 from snakepit.worker._workflows._committer import COMMITTER
 from tests.support.waiting import wait_until
@@ -275,3 +276,49 @@ def test_a_polling_sync_step_gets_a_stop_or_causes_a_warning(start, caplog, is_t
     start(run).stop()
     start.client.run_jobs(advance_s=60)
     assert (done == ["cleanup"], "can't interrupt" in caplog.text) == (is_threaded, not is_threaded)
+
+
+@pytest.mark.parametrize(
+    ("use", "problem"),
+    [
+        (lambda child: child.result(), "Refused: a step can't wait for its own child child@s"),
+        (lambda child: list(child.stream()), "Refused: a step can't wait for its own child child@s"),
+        (lambda child: child.status(), "NotFound: the job child doesn't exist yet, because its step"),
+    ],
+)
+def test_a_step_that_uses_its_own_child_fails_at_once(start, use, problem):
+    @step(retries=3)
+    def delegate(session):
+        done.append("try")
+        use(session.submit("run", job_name="child"))
+
+    def run(session: Session):
+        delegate(session)
+
+    job = start(run)
+    start.client.run_jobs(advance_s=DAY)
+    with pytest.raises(ToolError, match=problem):
+        job.result()
+    assert done == ["try"]
+
+
+def test_a_step_extends_a_list_and_reads_its_end_without_reading_the_rest(start, monkeypatch):
+    @step
+    def add(session):
+        monkeypatch.setattr(Node, "answer", measure)
+        lengths = [session.append("long", "a"), session.extend("long", "bc", keep_last=900)]
+        lengths += [session.append("long", "d"), session.append("new", "a")]
+        return lengths, session.last("long", 1), session.last("long", 5), session.last("new", 5)
+
+    def measure(*arguments):
+        done.append((response := answer(*arguments)).ByteSize())
+        return response
+
+    def run(session: Session):
+        session["long"] = [filler] * 1000
+        return add(session)
+
+    answer, filler = Node.answer, "x" * 100
+    assert start(run).result() == [[1001, 900, 901, 1], ["d"], [filler, *"abcd"], ["a"]]
+    assert sum(done) < 10_000
+    assert start.session["long"] == [filler] * 897 + [*"abcd"]

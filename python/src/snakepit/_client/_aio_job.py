@@ -100,6 +100,7 @@ class AsyncJob(Generic[T_co]):
         """
         endpoints = self._checked_sender().transport
         if current.get() is not None or not isinstance(endpoints, AsyncEndpoints):
+            jobs.refuse_own_child(self.id)
             raise jobs.waiting_in_tool(self.id)
         job = JobReader(self._address.scope.metadata, endpoints.count, self.id, offset)
         convert = self._convert

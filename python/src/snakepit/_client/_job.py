@@ -101,6 +101,7 @@ class Job(Generic[T_co]):
         """
         endpoints = self._checked_sender().transport
         if current.get() is not None or not isinstance(endpoints, Endpoints):
+            jobs.refuse_own_child(self.id)
             raise jobs.waiting_in_tool(self.id)
         job = JobReader(self._address.scope.metadata, endpoints.count, self.id, offset)
         convert = self._convert

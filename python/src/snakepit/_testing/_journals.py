@@ -15,6 +15,7 @@ from snakepit._proto.events_v1_pb2 import JobEntryRecorded
 from snakepit._running import workflow_body
 from snakepit._testing import _access, _commits
 from snakepit._values._codec import type_name
+from snakepit.worker._workflows._libraries import explain_io
 
 # The defaults of a node.
 _ENTRIES_MAX: Final = 10_000
@@ -204,6 +205,7 @@ def reject_io_in_workflows() -> None:
 
     def check(event: str, _arguments: object) -> None:
         if event in _IO_EVENTS and (body := workflow_body.get()) is not None:
-            body.refuse(f"the workflow's function calls {event}, which every replay would repeat")
+            problem = f"the workflow's function calls {event}, which every replay would repeat"
+            body.refuse(*explain_io(problem, "move that into a step"))
 
     sys.addaudithook(check)

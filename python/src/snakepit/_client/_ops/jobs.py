@@ -17,7 +17,7 @@ from snakepit._client._scope import Call, Pause, Scope, Steps, principal_metadat
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._running import current, workflow_body, workflow_step
 from snakepit._stored_paths import _set_state
-from snakepit._tools._durable import require_workflow
+from snakepit._tools._durable import mark_final, require_workflow
 from snakepit._transport import _attempts, _methods, _status, _wording
 from snakepit._values import _tool_values
 from snakepit._values._durations import to_remaining_ms
@@ -26,6 +26,7 @@ from snakepit.errors import (
     Invalid,
     JobCancelled,
     Lost,
+    NotFound,
     Refused,
     SnakepitError,
     StillRunning,
@@ -242,6 +243,9 @@ class Waiting:
         except Exhausted:
             # Waiting requests have a limit of their own.
             job = yield _get(self._job)
+        except NotFound:
+            refuse_own_child(self._job.id)
+            raise
         if job.state not in OPEN:
             return status_of(job, is_typed=self._is_typed)
         if job.blocked:
@@ -338,6 +342,14 @@ def waiting_in_tool(job_id: str) -> Refused:
         f"a tool cannot wait for the job {job_id}, because it may hold the slot or turn that the job needs",
         hint="submit the next step as a job with when_ended, or wait in the function of a @workflow",
     )
+
+
+def refuse_own_child(job_id: str) -> None:
+    """Raise Refused if a job that can't be awaited is one that the current step has submitted."""
+    if (step := workflow_step.get()) is not None and step.has_submitted(job_id):
+        problem = f"a step can't wait for its own child {job_id}, which starts only after the step"
+        hint = "submit the job and wait for it in the workflow's function"
+        raise mark_final(Refused(problem, hint=hint)) from None
 
 
 def blocked(job: pb.Job) -> Refused:

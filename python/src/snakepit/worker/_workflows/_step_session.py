@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 from collections.abc import Container, Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from snakepit._client._draft import Draft
-from snakepit._client._ops import batches, lists, variables
+from snakepit._client._ops import batches, commits, lists, variables
 from snakepit._client._scope import Call, Scope, Steps
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
@@ -16,7 +17,7 @@ from snakepit._tools._durable import mark_final
 from snakepit._transport._methods import Method
 from snakepit._values import _encoding
 from snakepit._values._codec import type_name
-from snakepit.errors import Invalid, Refused
+from snakepit.errors import Invalid, NotFound, Refused
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._jobs._hazards import warn_of_loss
 from snakepit.worker._workflows import _outcomes, _writes
@@ -26,6 +27,7 @@ from snakepit.worker._workflows._parts import DraftSender, Parts
 
 _MISSING: Final = object()
 _PART_ID_CHARS: Final = 16
+_ABOUT_A_JOB: Final = (sessions.GetJobRequest, sessions.StopJobRequest)
 
 
 class StepSession:
@@ -89,6 +91,10 @@ class StepSession:
             f"has uncommitted database changes after step {self._name}, which can be discarded, or "
             "committed by other work; hint: commit or roll back in the step that makes them",
         )
+
+    def has_submitted(self, job_id: str) -> bool:
+        """Whether this try has submitted a job, which exists only once the step has returned."""
+        return any(job_id == f"{submit.name}@{self._scope.session_id}" for submit in self._submits)
 
     def emit(self, session_id: str, name: str, value: object) -> None:
         """Add to this try's part of a list."""
@@ -171,7 +177,15 @@ class StepSession:
         name = getattr(request, "variable_identifier", None)
         if name in self._drafts:
             return (yield from self._read_changed(request, name))
-        response = yield Call(method, request, lambda response: response)
+        try:
+            response = yield Call(method, request, lambda response: response)
+        except NotFound:
+            if isinstance(request, _ABOUT_A_JOB) and self.has_submitted(
+                f"{request.name}@{request.session_id}"
+            ):
+                problem = f"the job {request.name} doesn't exist yet, because its step hasn't returned"
+                raise mark_final(NotFound(problem, hint="use it in the workflow's function")) from None
+            raise
         if isinstance(request, pb.BatchGetVariablesRequest):
             for name, variable in (yield from self._changed(request.variable_identifiers)).items():
                 response.variables.pop(name, None)
@@ -190,6 +204,16 @@ class StepSession:
         return response
 
     def _read_changed(self, request: Any, name: str) -> Steps[Any]:
+        is_tail = isinstance(request, sessions.ReadListRequest) and request.newest_first and request.limit
+        if is_tail and name not in self._replaced and (added := self._drafts[name].pending(name).items):
+            length = yield from self._length(name)
+            count = min(length, request.limit)
+            stored = yield from commits.last(self._scope, name, count - len(added))
+            newest = [*map(_encoding.encode_item, stored), *added][::-1][:count]
+            # Another writer may have shortened the list between the two reads.
+            return sessions.ReadListResponse(
+                items=newest, length=length if len(newest) == count else len(newest)
+            )
         variable = (yield from self._changed([name]))[name]
         if not isinstance(request, pb.GetVariableRequest | sessions.ReadListRequest):
             raise _refusal(f"the step has changed the variable {name}, but that isn't committed yet")
@@ -266,9 +290,20 @@ class StepSession:
         elif kind != "delete":
             keep_last = change.trimmed_list.keep_last if kind == "trimmed_list" else None
             draft.extend(name, lists.decode(_list_change(change).items[:]), keep_last)
-            items = yield from self._value(name)
-            return sessions.Changed(length=0 if items is _MISSING else len(items))
+            return sessions.Changed(length=(yield from self._length(name)))
         return sessions.Changed()
+
+    def _length(self, name: str) -> Steps[int]:
+        """The length of a list that the step has extended. The stored items aren't read."""
+        if name not in self._replaced:
+            # If the variable is no list, reading its value gives the error.
+            with contextlib.suppress(Invalid):
+                stored = yield from lists.length(self._scope, name)
+                pending = self._drafts[name].pending(name)
+                length = stored + len(pending.items)
+                return length if pending.keep is None else min(length, pending.keep)
+        items = yield from self._value(name)
+        return 0 if items is _MISSING else len(items)
 
     def _check_open(self) -> None:
         if self._is_closed:

@@ -42,7 +42,7 @@ def effects(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory, effects: Path) -> Path:
     folder = tmp_path_factory.mktemp("recipes")
-    code = "\n".join(block.text for block in read("docs/guides/recipes.md"))
+    code = "\n".join(block.text for block in read("docs/guides/recipes.md", language="python"))
     (folder / "recipes.py").write_text(f"{code}\nEFFECTS = {str(effects)!r}\n{OVERRIDES}")
     (folder / "pyproject.toml").write_text('[project]\nname="recipes"\n[tool.snakepit]\nadapter="recipes"')
     return folder
@@ -184,16 +184,6 @@ def test_each_request_gets_its_reply(session, recipes):
     assert list(session.keys()) == ["bids-a", "bids-b"]
     session.job("auction-a").cancel()
     assert not recipes.place_bid(session, "a", 9)
-
-
-def test_a_step_reports_all_its_progress(session):
-    session.submit("convert", pages=3).result(timeout_s=WAIT_S)
-    assert [version.value for version in session.history("progress")] == [3, 2, 1]
-
-
-def test_the_client_gets_tokens_and_the_workflow_their_text(session, recipes):
-    assert list(recipes.stream_article(session, "tea")) == ["All ", "about ", "tea"]
-    assert session.job("article").result(timeout_s=WAIT_S) == "All about tea"
 
 
 def test_a_stop_reaches_the_children(session):

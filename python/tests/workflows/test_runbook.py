@@ -168,13 +168,11 @@ def use_recipes(client, recipes, number):
         "Share a provider's quota": lambda it: it.submit("publish", text=text),
         "Wait for a webhook": lambda it: it.submit("render"),
         "Send a request and get a reply": lambda it: recipes.open_auction(it, text),
-        "Report progress from a step": lambda it: number == 1 and it.submit("convert", pages=2),
-        "Stream tokens from a workflow": lambda it: [
-            *recipes.stream_article(client.create_session(f"article-{text}"), text)
-        ],
         "Stop a workflow's children": lambda it: it.submit("campaign", customers=[text]),
     }
-    headings = re.findall(r"^### (.+)", (RUNBOOK.parents[1] / "guides/recipes.md").read_text(), re.MULTILINE)
+    # The recipes for agents need their frameworks.
+    page = (RUNBOOK.parents[1] / "guides/recipes.md").read_text().partition("## Run agents")[0]
+    headings = re.findall(r"^### (.+)", page, re.MULTILINE)
     assert set(headings) == {*requests, "Handle a job's failure"}
     for index, request in enumerate(requests.values()):
         request(client.create_session(f"recipe{index}") if number == 1 else client.session(f"recipe{index}"))
@@ -193,7 +191,7 @@ def test_the_runbook_repeats_nothing_that_later_work_has_done(tmp_path, capfd):
         clock.skip_to_next_minute(nodes.cluster)
         wait_until(lambda: all(list(it.jobs(tool=tool, state=state)) for it, tool in expected))
 
-    code = "\n".join(block.text for block in read("docs/guides/recipes.md"))
+    code = "\n".join(block.text for block in read("docs/guides/recipes.md", language="python"))
     (tmp_path / "recipes.py").write_text(code + PROVIDER)
     recipes = SimpleNamespace(**runpy.run_path(str(tmp_path / "recipes.py")))
     (tmp_path / "effects").touch()

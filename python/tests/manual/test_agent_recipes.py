@@ -1,0 +1,232 @@
+"""Runs the recipes for agents with the real frameworks, and a scripted model."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import runpy
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from snakepit import Client, testing
+from snakepit._testing._node import Node
+from tests.jobs.nodes import running, state_at_end
+from tests.manual.agent_world import World
+from tests.manual.examples import Block, examples_of, read
+from tests.manual.test_recipes import lines, wait_for_jobs
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import WAIT_S, wait_until
+
+PAGE = "docs/guides/recipes.md"
+SEED = int(os.environ.get("SNAKEPIT_SEED", "1"))
+# The model calls a tool for a message that begins with "work", and otherwise repeats the new messages.
+# Both note their calls in files, and wait while the file `hold-NAME` exists.
+CONVERSATION = """
+import asyncio, json
+from pathlib import Path
+from pydantic_ai import ModelResponse, TextPart, ToolCallPart
+from pydantic_ai.models.function import FunctionModel
+
+async def reach(name, note):
+    with Path(FOLDER, name).open("a") as file:
+        file.write(json.dumps(note) + "\\n")
+    while Path(FOLDER, f"hold-{name}").exists():
+        await asyncio.sleep(0.02)
+
+@agent.tool_plain
+async def work(crashes: bool) -> str:
+    await reach("tool", "began")
+    if crashes and not Path(FOLDER, "crashed").exists():
+        Path(FOLDER, "crashed").touch()
+        os._exit(1)
+    await reach("tool", "ended")
+    return "done"
+
+async def reply(messages, _):
+    prompts = [part.content for part in messages[-1].parts if isinstance(part, UserPromptPart)]
+    texts = [text for it in prompts for text in ([it] if isinstance(it, str) else it)]
+    await reach("model", texts)
+    if texts == ["fail"]:
+        raise ValueError("the model is down")
+    if any(text.startswith("work") for text in texts):
+        return ModelResponse([ToolCallPart("work", {"crashes": "work and crash" in texts})])
+    return ModelResponse([TextPart(" ".join(texts) or "finished")])
+
+agent.model = FunctionModel(reply)
+"""
+# The provider is `World`, which calls `find_order` and then `refund`. Here, the first is a sub-agent.
+AGENTS_SDK = """
+from pathlib import Path
+from agents import OpenAIProvider
+from pydantic import BaseModel
+
+class Order(BaseModel):
+    order: str
+
+provider = OpenAIProvider(use_responses=False)
+clerk = Agent(name="clerk").as_tool("find_order", "", parameters=Order, input_builder=lambda _: "Look it up")
+agent.tools.append(clerk)
+
+def print(*words):
+    with Path(FOLDER, "effects").open("a") as file:
+        file.write(" ".join(words) + "\\n")
+"""
+
+
+def write_module(folder: Path, block: Block, additions: str) -> Path:
+    path = folder / "recipe.py"
+    path.write_text(f"{block.text}\nFOLDER = {str(folder)!r}\n{additions}")
+    return path
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("conversation")
+
+
+@pytest.fixture(scope="module")
+def client(folder: Path) -> Iterator[Client]:
+    write_module(folder, read(PAGE, "Run agents")[0], CONVERSATION)
+    pool = {"cwd": str(folder), "env": {"MODEL": "test"}, "slots": 4, "concurrency": "thread"}
+    with running(1, SimpleNamespace(__name__="recipe"), 1, **pool) as nodes:
+        yield nodes.client
+
+
+@pytest.fixture
+def chat(client: Client, folder: Path, request: pytest.FixtureRequest) -> SimpleNamespace:
+    def notes(name: str) -> list:
+        return [json.loads(line) for line in lines(folder / name)]
+
+    def send(text: str) -> None:
+        client.call("send", session, text=text, idempotency_key=text)
+
+    def saved() -> list[list[str]]:
+        """The user's messages in each turn."""
+        wait_for_jobs(session)
+        parts = [[part for message in turn for part in message["parts"]] for turn in session["history"]]
+        prompts = [[it["content"] for it in turn if it["part_kind"] == "user-prompt"] for turn in parts]
+        return [[text for it in turn for text in ([it] if isinstance(it, str) else it)] for turn in prompts]
+
+    for name in ("model", "tool"):
+        (folder / name).unlink(missing_ok=True)
+    session = client.create_session(request.node.name)
+    return SimpleNamespace(session=session, notes=notes, send=send, saved=saved)
+
+
+@needs_nodes
+def test_a_follow_up_waits_for_the_tool_and_a_late_one_gets_its_own_turn(chat, folder):
+    (folder / "hold-tool").touch()
+    chat.send("work and crash")
+    wait_until(lambda: chat.notes("tool"))
+    for text in ("one", "two", "one"):
+        chat.send(text)
+    (folder / "hold-model").touch()
+    (folder / "hold-tool").unlink()
+    # This is the job's last request, so it won't look into the inbox again.
+    wait_until(lambda: len(chat.notes("model")) == 2)
+    chat.send("late")
+    (folder / "hold-model").unlink()
+    assert chat.saved() == [["work and crash", "one", "two"], ["late"]]
+    assert chat.notes("model") == [["work and crash"], ["one", "two"], ["late"]]
+    assert chat.notes("tool") == ["began", "began", "ended"]
+
+
+@needs_nodes
+def test_messages_at_any_moment_are_handled_once_and_in_order(chat):
+    print(f"SNAKEPIT_SEED={SEED}")
+
+    def user(name: str) -> list[str]:
+        dice, texts = random.Random(f"{SEED} {name}"), []
+        for number in range(15):
+            texts.append(f"{dice.choice(['work', 'say'])} {name}{number}")
+            chat.send(texts[-1])
+            time.sleep(dice.random() * 0.3)
+        return texts
+
+    with ThreadPoolExecutor() as threads:
+        sent = list(threads.map(user, "ab"))
+    saved = [text for turn in chat.saved() for text in turn]
+    assert [text for request in chat.notes("model") for text in request] == saved
+    assert [[text for text in saved if text in texts] for texts in sent] == sent
+
+
+@needs_nodes
+def test_the_conversation_goes_on_after_a_failure_and_a_stop(chat, folder):
+    chat.send("fail")
+    assert chat.saved() == [["fail"]]
+    (folder / "hold-tool").touch()
+    chat.send("work")
+    wait_until(lambda: chat.notes("tool"))
+    [job] = chat.session.jobs(state="running")
+    chat.session.job(job.name).stop()
+    (folder / "hold-tool").unlink()
+    state_at_end(chat.session.job(job.name))
+    chat.send("again")
+    assert chat.saved() == [["fail"], ["work"], ["again"]]
+    assert chat.notes("tool") == ["began", "ended"]
+    assert chat.session["history"][-1][-1]["parts"][0]["content"] == "again"
+
+
+@examples_of(PAGE, "Run agents", count=1)
+def test_turn_1000_costs_at_most_twice_turn_20(examples, tmp_path, monkeypatch):
+    def measure(node, method, request, *rest):
+        response = answer(node, method, request, *rest)
+        sizes.append(request.ByteSize() + response.ByteSize())
+        return response
+
+    def turn(number):
+        sizes.clear()
+        client.call("send", session, text=f"{number:2000}")
+        client.run_jobs()
+        return len(sizes), sum(sizes)
+
+    answer, sizes = Node.answer, []
+    monkeypatch.setenv("MODEL", "test")
+    monkeypatch.setattr(Node, "answer", measure)
+    recipe = runpy.run_path(str(write_module(tmp_path, *examples, CONVERSATION)))
+    with testing.connect([recipe["send"], recipe["converse"]]) as client:
+        session = client.create_session("s")
+        turn(1)
+        [first] = session["history"]
+        session.extend("history", [first] * 18)
+        early = turn(20)
+        for _ in range(11):
+            session.extend("history", [first] * 89)
+        late = turn(1000)
+        assert session.extend("history", []) == 1000
+    assert early[1] > 20 * 4000
+    assert late[0] <= 2 * early[0]
+    assert late[1] <= 2 * early[1]
+
+
+@needs_nodes
+@examples_of(PAGE, "Run agents")
+def test_the_agents_sdk_streams_delegates_and_asks_without_repeating_anything(examples, tmp_path):
+    _, recipe = examples
+    write_module(tmp_path, recipe, AGENTS_SDK)
+    with World() as world:
+        threading.Thread(target=world.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{world.server_port}/v1"
+        env = {"MODEL": "m", "OPENAI_BASE_URL": url, "OPENAI_API_KEY": "none"}
+        with running(1, SimpleNamespace(__name__="recipe"), 1, cwd=str(tmp_path), env=env) as nodes:
+            session = nodes.client.create_session("s")
+            world.failures["tokens 2"] = [500]
+            job = session.submit("support", request="Please refund A17")
+            wait_until(lambda: job.status().questions)
+            [question] = job.status().questions
+            assert question.value["tool"] == "refund"
+            session.with_options(principal="staff-eve").job(job.name).answer(question.id, True)
+            assert job.result(WAIT_S) == "Reply 5 in step 3."
+            # The second request is the sub-agent's, and the stream of the third has broken.
+            texts = [f"Reply {number} in step {step}." for number, step in ((1, 1), (2, 1), (4, 2), (5, 3))]
+            assert [part["text"] for part in session["chat"]] == texts
+        world.shutdown()
+    assert len(world.prompts) == 5
+    assert [line.split()[:2] for line in lines(tmp_path / "effects")] == [["refund", "A17"]]

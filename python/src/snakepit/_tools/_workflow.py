@@ -57,7 +57,7 @@ def workflow(description: Any = "", *, metadata: Mapping[str, object] | None = N
 
     def mark(function: F) -> F:
         if is_stream(function):
-            hint = "stream from a child job, or keep its progress in a variable"
+            hint = "stream from a step with session.emit"
             raise Invalid(f"the workflow {function.__name__} can't yield; {hint}", hint=hint)
         return mark_durable(function)
 

@@ -35,7 +35,7 @@ from snakepit.worker._workflows._step_calls import step_call
 # whether the caller is async, and comes back to `send` or `send_async`.
 _PERFORM: Final[Method[Any, Any]] = Method("Perform", pb.StepResult, pb.StepResult)
 _QUESTION_BYTES_MAX: Final = 32 << 10
-_STREAM_HINT: Final = "return a list, or stream from a child job"
+_STREAM_HINT: Final = "return a list, or stream with session.emit"
 
 
 class Body:

@@ -11,6 +11,7 @@ import io
 import json
 import pkgutil
 import re
+import sys
 from collections.abc import Callable, Iterator
 from types import BuiltinFunctionType, MemberDescriptorType, SimpleNamespace
 from typing import Any, Final, NamedTuple, cast
@@ -83,7 +84,7 @@ def describe(error: BaseException, depth: int = 0) -> Stored:
         stored["args"] = [{"value": scrub(error.message)}]
         stored["members"] = [describe(it, depth + 1) for it in error.exceptions[:_MEMBERS_MAX]]
     for kind in type(error).__mro__:
-        stored["class"] = f"{kind.__module__}:{kind.__qualname__}"
+        stored["class"] = _path_of(kind)
         with contextlib.suppress(Exception):
             stored["details"] = _details(error, stored["class"])
             if isinstance(rebuild(stored), kind):
@@ -140,6 +141,15 @@ def message_of(value: object, clean: Callable[[str], str] = str) -> str:
         return clean(str(value))[:_VALUE_BYTES_MAX].encode(errors="backslashreplace").decode()
     except Exception:
         return f"<{type(value).__name__}>"
+
+
+def _path_of(kind: type) -> str:
+    """Where to import a class from. A library may give a private class the name of its public base."""
+    members = getattr(sys.modules.get(kind.__module__), "__dict__", {})
+    name = kind.__qualname__
+    if members.get(name, kind) is not kind:
+        name = next((key for key, member in list(members.items()) if member is kind), name)
+    return f"{kind.__module__}:{name}"
 
 
 def _store_attribute(stored: Stored, error: BaseException, name: str, value: Any, depth: int) -> None:

@@ -27,6 +27,7 @@ from snakepit.worker._workflows import _mistakes
 from snakepit.worker._workflows._attempt import Attempt
 from snakepit.worker._workflows._branches import Guess
 from snakepit.worker._workflows._matching import NOT_DETERMINISTIC
+from snakepit.worker._workflows._model import OWN_BRANCH
 
 _NEW_NAME_HINT: Final = "keep the old tool until its jobs have ended, and give the new one another name"
 _EFFECT_HINT: Final = 'restore a lost @step, or move that into a step behind `if changed("…")`'
@@ -176,9 +177,9 @@ class Checker(Runner):
 
     def _try_other_answers(self, attempt: Attempt, guess: Guess, until: float) -> dict[str, bool]:
         """For each name of `changed`: whether the job is past it, and gets True although False fits too."""
-        changes = dict.fromkeys(guess.answers, False)
+        changes = {name: False for name in guess.answers if not name.startswith(OWN_BRANCH)}
         refused = self._guard.refused
-        undecided = [name for name in guess.unrecorded() if name in guess.passed]
+        undecided = [name for name in guess.unrecorded() if name in guess.passed and name in changes]
         for name in undecided:
             if time.monotonic() > until:
                 break

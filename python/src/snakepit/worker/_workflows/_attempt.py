@@ -28,6 +28,7 @@ from snakepit.worker._workflows._model import Abort, Verdict
 from snakepit.worker._workflows._outcomes import canonical
 from snakepit.worker._workflows._parts import DraftSender
 from snakepit.worker._workflows._requests import arguments_of, plain
+from snakepit.worker._workflows._resources import Resources
 from snakepit.worker._workflows._step_runner import RequestScope, StepRunner
 
 # A workflow that is suspended again after this many results probably has a fan-out.
@@ -147,13 +148,14 @@ class Attempt:
             is_dry_run=is_dry_run,
             is_leaving=lambda: invocation.is_leaving,
         )
-        body = Body(invocation, journal, engine)
+        body = Body(invocation, journal, engine, Resources(self._tools))
         token = workflow_body.set(body)
         try:
             verdict = engine.run(lambda: self._call_function(engine, body))
         finally:
             workflow_body.reset(token)
             steps.close()
+            body.resources.close()
         if (
             verdict.state == "waiting"
             and min(body.result_waits, invocation.call.job.attempt) > _RESULT_WAITS_WARNING

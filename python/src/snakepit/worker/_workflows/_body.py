@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import traceback
 from collections import Counter
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, Final, NoReturn
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from typing import Any, Final, NoReturn, cast
 
 from snakepit._client._ops import jobs, tools
 from snakepit._client._ops.questions import Answer
@@ -26,10 +27,12 @@ from snakepit.worker._workflows._journal import ClusterJournal
 from snakepit.worker._workflows._loop import ReplayLoop, timer
 from snakepit.worker._workflows._losses import Losses
 from snakepit.worker._workflows._mistakes import unwatched
-from snakepit.worker._workflows._model import NEVER, Condition, Outcome, Recorded, Wait
+from snakepit.worker._workflows._model import NEVER, Condition, Outcome, Recorded, StepCall, Wait
 from snakepit.worker._workflows._outcomes import Plan, canonical
 from snakepit.worker._workflows._requests import Requests, arguments_of, plain
+from snakepit.worker._workflows._resources import Resources
 from snakepit.worker._workflows._step_calls import step_call
+from snakepit.worker._workflows._stop_scopes import StopScope
 
 # Its request is a function that makes a `Plan`. It passes through the session's transport, which knows
 # whether the caller is async, and comes back to `send` or `send_async`.
@@ -41,7 +44,11 @@ _STREAM_HINT: Final = "return a list, or stream from a child job"
 class Body:
     """The workflow's function in one attempt."""
 
-    def __init__(self, invocation: Invocation, journal: ClusterJournal, engine: Engine) -> None:
+    def __init__(
+        self, invocation: Invocation, journal: ClusterJournal, engine: Engine, resources: Resources
+    ) -> None:
+        self._stop_request = invocation.stop_request
+        self.resources = resources
         self._journal = journal
         self._engine = engine
         self.losses = Losses(invocation, engine)
@@ -87,9 +94,41 @@ class Body:
         self._warn_of_timeout(step)
         return self._perform(self._plan_step(step, positional, named, is_threaded=False))
 
-    async def call_step_async(self, step: Step, positional: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        """Run or replay a step, while other tasks continue."""
-        return await self._perform_async(self._plan_step(step, positional, named, is_threaded=True))
+    async def call_step_async(
+        self,
+        step: Step,
+        positional: tuple[Any, ...],
+        named: dict[str, Any],
+        guard: Callable[[StepCall], None] | None = None,
+    ) -> Any:
+        """Run or replay a step, while other tasks continue. `guard` is that of a `StopScope`."""
+        plan = self._plan_step(step, positional, named, is_threaded=True)
+        if guard is not None:
+            guard(cast("StepCall", plan.operation))
+        return await self._perform_async(plan)
+
+    @unwatched
+    def has_begun(self, step: Step, positional: tuple[Any, ...]) -> bool:
+        """Whether an earlier attempt has begun the next call of a step with these arguments."""
+        return self._engine.has_begun(step_call(step, positional, {}, is_threaded=True))
+
+    @contextlib.contextmanager
+    def stop_scope(self, outer: StopScope | None) -> Iterator[StopScope | None]:
+        """A scope for the block. None if the block is cleanup, because the function knows of a stop."""
+        engine = self._engine
+        if self._stop_request is None or (engine.knows_stop and (outer is None or outer.state != "open")):
+            # A library would take the cancellation that has led to this cleanup for a new one.
+            while engine.has_ended_scopes and (task := asyncio.current_task()) and task.cancelling():
+                task.uncancel()
+            yield None
+            return
+        scope = StopScope(self._stop_request)
+        engine.stop_scopes[scope] = None
+        try:
+            yield scope
+        finally:
+            scope.state = "left"
+            del engine.stop_scopes[scope]
 
     def call_on_thread(self, call: functools.partial[Any]) -> Coroutine[Any, Any, Any] | None:
         """What `asyncio.to_thread` awaits; None unless the function is a sync step."""

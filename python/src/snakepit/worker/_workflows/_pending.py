@@ -24,11 +24,15 @@ class Pending:
 
     def add(self, operation: Operation) -> None:
         """Give a new operation its key. Equal calls are told apart by their order."""
-        call = digest([operation.kind, operation.name, operation.arguments])
-        self._occurrences[call] += 1
-        operation.key = f"{call}#{self._occurrences[call]}"
+        operation.key = self.next_key(operation)
+        self._occurrences[operation.call] += 1
         self.by_key[operation.key] = operation
         self.changed[operation] = None
+
+    def next_key(self, operation: Operation) -> str:
+        """The key that `add` would give it."""
+        call = digest([operation.kind, operation.name, operation.arguments])
+        return f"{call}#{self._occurrences[call] + 1}"
 
     def adopt(self, operation: Operation, key: str) -> None:
         """Give an operation a recorded key, which no other one may have now or later."""

@@ -12,6 +12,7 @@ from snakepit.worker._workflows._branches import Guess
 from snakepit.worker._workflows._cuts import Remainder
 from snakepit.worker._workflows._model import (
     CANCELLED,
+    ENDS_SCOPES,
     NEVER,
     TIMEOUT,
     WAITS_FOR,
@@ -205,8 +206,11 @@ class Recorder:
             return None
         now_ms = self._journal.now_ms()
         waits = list(select(self._pending.waits, blocker))
-        is_busy = self._has_active_steps() or not all(
-            self._can_interrupt(step, now_ms) for step in select(self._pending.idle_steps, blocker)
+        idle_steps = select(self._pending.idle_steps, blocker)
+        is_busy = (
+            bool(self._finished_steps)
+            or not all(step.is_parked for step in self._running_steps)
+            or not all(self._can_interrupt(step, now_ms) for step in idle_steps)
         )
         if is_busy and all(wait.condition is None and wait.due_ms > now_ms for wait in waits):
             return None
@@ -221,7 +225,7 @@ class Recorder:
             assert outcome is not None  # noqa: S101
             return self._record_end(wait, outcome)
         if poll.stop is not None and not is_busy:
-            return self._record(Entry("stop", key=self._pending.stop_key()))
+            return self._record(Entry("stop", key=self._pending.stop_key(), options=[ENDS_SCOPES]))
         return None
 
     def _earliest(self, endings: list[tuple[Event, Wait]]) -> tuple[Event, Wait]:
@@ -231,10 +235,11 @@ class Recorder:
         return bool(self._running_steps or self._finished_steps)
 
     def _can_interrupt(self, step: StepCall, now_ms: int) -> bool:
-        """Whether a stop can end a step, because it is certainly pausing between two polls."""
+        """Whether a stop can end a step, because it is certainly pausing between two polls or requests."""
         is_pausing = step.has_just_failed or step.due_ms > now_ms
         gets_cancellation = step.wake is not None or not self.is_async
-        return step.retry is not None and step.retry.is_polling and is_pausing and gets_cancellation
+        may_end = step.retry is not None and (step.retry.is_polling or step.ends_on_stop)
+        return may_end and is_pausing and gets_cancellation
 
     def _fresh_poll(self, waits: list[Wait]) -> Poll:
         now_ms = self._journal.now_ms()

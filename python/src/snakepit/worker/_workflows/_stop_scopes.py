@@ -1,0 +1,92 @@
+"""Lets a stop end a library's loop, which goes from step to step and never waits.
+
+The steps of such a loop are *parked* once a stop is requested: they do nothing more, and the stop doesn't
+wait for them. Its entry then cancels them like any wait, so older workers can replay the journal.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any, Final, Literal, NoReturn
+
+from snakepit._running import StopRequest
+from snakepit.worker._workflows._model import StepCall
+
+# The option of a start entry that was recorded after the request to stop.
+_AFTER_STOP: Final = "after stop"
+
+
+class StopScope:
+    """A part of the current task that a stop cancels, even if that isn't the workflow's main task."""
+
+    def __init__(self, request: StopRequest) -> None:
+        self._request = request
+        self._task: Any = asyncio.current_task()
+        self._earlier_cancels = self._task.cancelling()
+        # A stop that an older worker has recorded leaves the scope `exempt`.
+        self.state: Literal["open", "stopped", "exempt", "left"] = "open"
+
+    def cancel(self) -> None:
+        """Cancel the task, unless it has left the scope, or the main task's cancellation has reached it."""
+        if self.state == "stopped" and self._task.cancelling() <= self._earlier_cancels:
+            self._task.cancel()
+
+    def guard(self, step: StepCall, *, interrupts: bool) -> None:
+        """Keep a new async step from beginning after a stop. With `interrupts`, also end it while it runs."""
+        if self.state == "stopped":
+            raise asyncio.CancelledError
+        if self.state != "open":
+            return
+        function = step.code.function
+        step.ends_on_stop = interrupts
+        # A start from before the request may have had effects in an earlier attempt, so that step finishes.
+        step.options = [_AFTER_STOP] if self._request.is_set else []
+
+        async def run() -> Any:
+            if self.state != "open":
+                return await function()
+            if self._request.is_set and (interrupts or _AFTER_STOP in step.options):
+                await _park(step)
+            if not interrupts:
+                return await function()
+            try:
+                async with asyncio.timeout(None) as timeout:
+                    with self._on_stop(lambda: timeout.reschedule(0)):
+                        return await function()
+            except Exception:
+                # A library may turn the cancellation into an error of its own.
+                if not timeout.expired():
+                    raise
+            await _park(step)
+
+        step.code.function = run
+
+    @contextlib.contextmanager
+    def _on_stop(self, callback: Callable[[], None]) -> Iterator[None]:
+        """Call it once on this loop, if the job is stopped during the block."""
+        loop = asyncio.get_running_loop()
+        due = [callback]
+
+        def call() -> None:
+            if due:
+                due.pop()()
+
+        def listener() -> None:
+            loop.call_soon_threadsafe(call)
+
+        self._request.listeners.append(listener)
+        try:
+            if self._request.is_set:
+                listener()
+            yield
+        finally:
+            due.clear()
+            self._request.listeners.remove(listener)
+
+
+async def _park(step: StepCall) -> NoReturn:
+    step.is_parked = True
+    while True:
+        await asyncio.get_running_loop().create_future()

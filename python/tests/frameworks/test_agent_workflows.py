@@ -223,7 +223,7 @@ async def openai_agents(session):
 @pytest.mark.parametrize(
     ("use", "hint"),
     [
-        (stream, "stream from a child job"),
+        (stream, "SnakepitSteps.event_stream_handler"),
         (chat, "@durable"),
         (deadline, "asyncio.timeout"),
         (run_sync, "already running"),

@@ -23,14 +23,16 @@ with needs_extra("pydantic-ai"):
     from pydantic_ai.agent import AbstractAgent
     from pydantic_ai.ui.vercel_ai import VercelAIAdapter
 
+from snakepit.integrations._pydantic_ai import mcp as _mcp
 from snakepit.integrations._pydantic_ai import messages as _messages
-from snakepit.integrations._pydantic_ai import sub_agents as _sub_agents
+from snakepit.integrations._pydantic_ai import runs as _runs
 from snakepit.integrations._pydantic_ai.chat import SDK_VERSION, Attempt, read_history
 from snakepit.integrations._pydantic_ai.steps import SnakepitSteps, check_private_names, has_steps
 
 __all__ = ["SnakepitSteps", "chat_turn", "ui_messages"]
 
-_sub_agents.watch(has_steps)
+_runs.watch(has_steps)
+_mcp.watch()
 check_private_names()
 
 

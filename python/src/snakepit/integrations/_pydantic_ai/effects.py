@@ -10,7 +10,7 @@ import contextlib
 import copy
 import dataclasses
 import pkgutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final, TypedDict
 
@@ -32,6 +32,8 @@ _PRIVATE_NAMES: Final = (
     "pydantic_ai:RunContext._output_submitter",
     "pydantic_ai:RunContext._run_state",
     "pydantic_ai:RunContext._tool_call",
+    "pydantic_ai:AbstractToolset._explicit_id",
+    "pydantic_ai.capabilities:AbstractCapability._has_on_model_request_error",
     "pydantic_ai._capability_state:CapabilityStateValues.snapshot",
     "pydantic_ai._utils._disable_threads",
     "pydantic_ai.durable_exec._toolset.guard_run_context",
@@ -183,6 +185,40 @@ def delivered_messages(events: list[Any]) -> list[ai.ModelMessage]:
 def has_output_validators(ctx: ai.RunContext[Any]) -> bool:
     """Whether the agent checks its output with user code."""
     return bool(getattr(ctx.agent, "_output_validators", True))
+
+
+def has_model_error_hooks(ctx: ai.RunContext[Any]) -> bool:
+    """Whether a capability of the run may recover from a model's error."""
+    return ctx.root_capability is not None and ctx.root_capability._has_on_model_request_error
+
+
+def explicit_id(toolset: ai.AbstractToolset[Any]) -> str | None:
+    """The id that the program has given to a toolset."""
+    return toolset._explicit_id
+
+
+def has_fixed_tools(toolset: Any) -> bool:
+    """Whether the program has told an `MCPToolset` its tools."""
+    return getattr(toolset, "_kept_tools", None) is not None
+
+
+async def end_idle_server(toolset: Any) -> None:
+    """End the subprocess of an `MCPToolset`, which it keeps alive by default, unless somebody is using it."""
+    transport = toolset.client.transport
+    # Whoever enters the toolset meanwhile waits for this lock, and then starts a new process.
+    async with toolset._enter_lock:
+        is_shared = getattr(getattr(transport, "transport", transport), "_active_sessions", 0)
+        if not (toolset.is_running or toolset.client.is_connected() or is_shared):
+            await transport.close()
+
+
+def redirect_events(ctx: ai.RunContext[Any], receive: Callable[[Any], None]) -> None:
+    """Send what is emitted with an isolated context to a function."""
+
+    class Buffer(list[Any]):
+        append = staticmethod(receive)
+
+    ctx._event_stream_buffer = Buffer()
 
 
 @contextlib.contextmanager

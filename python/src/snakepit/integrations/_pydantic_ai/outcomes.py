@@ -57,6 +57,15 @@ def plan_retry(error: BaseException) -> None:
         vars(error)["retry"] = is_transient or len(refusals) < len(causes)
 
 
+def is_transient(error: BaseException) -> bool:
+    """Whether waiting may help against a provider's error."""
+    try:
+        plan_retry(error)
+    except RetryLater:
+        return True
+    return getattr(error, "retry", True) is not False
+
+
 def _leaves(error: BaseException) -> list[BaseException]:
     """The errors of all the models that a fallback has tried, or else the error itself."""
     if isinstance(error, ai.FallbackExceptionGroup):

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final, NoReturn, TypedDict
 
 import pydantic_ai as ai
@@ -17,6 +17,7 @@ from pydantic_ai.agent import AbstractAgent
 from pydantic_ai.capabilities import (
     AbstractCapability,
     CombinedCapability,
+    ProcessEventStream,
     WrapModelRequestHandler,
     WrapToolExecuteHandler,
 )
@@ -34,11 +35,13 @@ from snakepit.integrations._pydantic_ai.effects import (
     incompatibility,
     require_private_names,
 )
+from snakepit.integrations._pydantic_ai.events import EventSteps
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
-from snakepit.integrations._pydantic_ai.sub_agents import calling_step
+from snakepit.integrations._pydantic_ai.runs import calling_step
 from snakepit.integrations._pydantic_ai.workflow import WorkflowSteps, is_recorded
 from snakepit.worker._calls._step_runs import mark_tool
 from snakepit.worker._jobs._steps import step
+from snakepit.worker._workflows._model import OWN_BRANCH
 
 _POLL_S: Final = 0.001
 
@@ -68,20 +71,35 @@ class SnakepitSteps(AbstractCapability[Any]):
     A provider's 429 becomes `RetryLater`. Other 4xx errors, except 408 and 409, and an exhausted quota fail
     the job without retries. Outside a job, this capability does nothing.
 
-    In a workflow, use `await agent.run(…)`. Its tools must not change `deps`, and a sub-agent is part of its
-    tool's step.
+    In a workflow, use `await agent.run(…)`, which `Job.stop` ends with `CancelledError`. Tools must not
+    change `deps`. Give a tool that runs a sub-agent ``metadata={"snakepit_delegates": True}``, or all of that
+    run is one step.
+
+    `event_stream_handler` gets the events of models and tools, as in pydantic-ai, but not again in a replay.
+    It runs inside steps, so in a workflow it can call `AsyncSession.emit`.
     """
+
+    event_stream_handler: Callable[[ai.RunContext[Any], AsyncIterable[Any]], Awaitable[None]] | None = field(
+        default=None, kw_only=True
+    )
 
     async def for_run(self, ctx: ai.RunContext[Any]) -> AbstractCapability[Any]:
         """Give each run its own state."""
-        if workflow_body.get() is not None:
+        handler = self.event_stream_handler
+        if (body := workflow_body.get()) is not None:
             require_private_names()
-            return CombinedCapability([telemetry.QuietReplays(), self, WorkflowSteps()])
+            parts = [telemetry.QuietReplays(), self, WorkflowSteps(handler)]
+            # A job that began without the handler gets only the models' events, which add no steps.
+            if handler is not None and body.changed(f"{OWN_BRANCH}event steps"):
+                parts.append(EventSteps(handler, is_live=lambda: False))
+            return CombinedCapability(parts)
         if not _is_durable_job():
-            return self
+            return self if handler is None else CombinedCapability([self, ProcessEventStream(handler)])
         own = copy.copy(self)
-        vars(own)["_state"] = _Run(ctx)
-        return own
+        run = vars(own)["_state"] = _Run(ctx)
+        if handler is None:
+            return own
+        return CombinedCapability([own, EventSteps(handler, is_live=lambda: run.is_response_live)])
 
     def _run(self, ctx: ai.RunContext[Any]) -> _Run:
         # A subclass may have its own `for_run`.
@@ -210,17 +228,18 @@ class _Run:
         # Whether 0.5.0 stored the latest response. Its output code was no step, and making it one now would
         # change the keys of the steps that it calls.
         self.is_from_0_5 = False
+        # Whether the latest response comes from the model, and not from an earlier attempt.
+        self.is_response_live = False
 
     async def request(
         self, ctx: ai.RunContext[Any], send: Callable[[], Awaitable[ai.ModelResponse]]
     ) -> ai.ModelResponse:
         self._ledger.settle()
         self.decided.clear()
-        is_replay = True
+        self.is_response_live = False
 
         async def request(_position: object) -> Any:
-            nonlocal is_replay
-            is_replay = False
+            self.is_response_live = True
             try:
                 with self._ledger.record(ctx, "model") as effects:
                     response = await send()
@@ -240,11 +259,11 @@ class _Run:
         position = [ctx.agent and ctx.agent.name, ctx.prompt, ctx.run_step, calls]
         [stored] = await results.resolve(await step(request, name="model", each_call=True)(position))
         self.is_from_0_5 = "effects" not in stored
-        if is_replay:
+        if not self.is_response_live:
             self._ledger.replay(ctx, "model", stored.get("effects", {}))
         [response] = messages.load([stored])
         assert isinstance(response, ai.ModelResponse)  # noqa: S101
-        if is_replay:
+        if not self.is_response_live:
             telemetry.discount(response)
         return response
 

@@ -15,13 +15,12 @@ from typing import Any, Final
 import pydantic_ai as ai
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.models import Model
-from pydantic_ai.models.wrapper import WrapperModel
 
 from snakepit._tools._durable import current_job, mark_final
-from snakepit.integrations._pydantic_ai import effects, messages, outcomes, results, telemetry
+from snakepit.integrations._pydantic_ai import effects, events, outcomes, results, runs, telemetry
 from snakepit.integrations._pydantic_ai.deps import Tracker
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
-from snakepit.worker._jobs._steps import step
+from snakepit.integrations._pydantic_ai.requests import RecordedModel, Request
 
 _CHANGED: Final = "changed_deps"
 # Whether the current run has `WorkflowSteps`.
@@ -31,7 +30,10 @@ is_recorded: Final = ContextVar("snakepit_agent_is_recorded", default=False)
 class WorkflowSteps(AbstractCapability[Any]):
     """What `SnakepitSteps` adds to one run in a workflow."""
 
-    _position: list[Any]
+    _request: Request
+
+    def __init__(self, handler: events.Handler | None) -> None:
+        self._handler = handler
 
     def get_ordering(self) -> CapabilityOrdering:
         """Keep the wrappers of other capabilities outside the steps."""
@@ -46,20 +48,29 @@ class WorkflowSteps(AbstractCapability[Any]):
             return await handler()
 
     async def wrap_model_request(self, ctx: ai.RunContext[Any], *, request_context: Any, handler: Any) -> Any:
-        """Identify the request. Its messages can't, because they have fresh timestamps in each attempt."""
-        if request_context.streaming:
-            hint = "use agent.run without event handlers, or stream from a child job"
-            cannot_replay("a workflow can't record a stream", hint=hint)
-        self._position = [ctx.agent and ctx.agent.name, ctx.prompt, ctx.run_step]
-        return await handler(request_context)
+        """Let the agent handle a model's errors. If it gives up on a transient one, wait for a model."""
+        if request_context.streaming and self._handler is None:
+            hint = "use agent.run, and pass your handler to SnakepitSteps(event_stream_handler=…)"
+            cannot_replay("only a step can read a model's stream", hint=hint)
+        self._request = Request(ctx, self._handler)
+        try:
+            return await handler(request_context)
+        except Exception as error:
+            if ctx.root_capability is None or not self._request.may_recover_from(error):
+                raise
+        # The handler can be called only once, but the hooks that check responses must see this one too.
+        response = await self._request.wait_for_any()
+        return await ctx.root_capability.after_model_request(
+            ctx, request_context=request_context, response=response
+        )
 
     def get_wrapper_model(self, model: Model) -> Model:
         """Make each request a step."""
-        return _Model(model, self._position)
+        return RecordedModel(model, self._request)
 
     def get_wrapper_toolset(self, toolset: ai.AbstractToolset[Any]) -> ai.AbstractToolset[Any]:
         """Make each tool call a step."""
-        return _Toolset(toolset)
+        return _Toolset(toolset, self._handler)
 
     async def wrap_output_process(
         self, ctx: ai.RunContext[Any], *, output_context: Any, output: Any, handler: Any
@@ -86,47 +97,19 @@ class WorkflowSteps(AbstractCapability[Any]):
         return outcomes.deliver(outcome, value)
 
 
-class _Model(WrapperModel):
-    def __init__(self, wrapped: Model, position: list[Any]) -> None:
-        super().__init__(wrapped)
-        self._position = position
-
-    async def request(self, *positional: Any, **named: Any) -> Any:
-        return await self._send("model", lambda: self.wrapped.request(*positional, **named))
-
-    async def count_tokens(self, *positional: Any, **named: Any) -> Any:
-        return await self._send("count tokens", lambda: self.wrapped.count_tokens(*positional, **named))
-
-    async def _send(self, name: str, send: Callable[[], Awaitable[Any]]) -> Any:
-        has_run = False
-
-        async def request(agent: object, prompt: object, number: object) -> Any:  # noqa: ARG001
-            nonlocal has_run
-            has_run = True
-            try:
-                with effects.threads(are_allowed=True):
-                    reply = await send()
-            except Exception as error:
-                outcomes.plan_retry(error)
-                raise
-            return messages.dump([reply]) if name == "model" else reply
-
-        try:
-            stored = await step(request, name=name, each_call=True)(*self._position)
-        finally:
-            telemetry.report_step(has_run=has_run)
-        if name != "model":
-            return stored
-        [response] = messages.load(stored)
-        if not has_run and isinstance(response, ai.ModelResponse):
-            telemetry.discount(response)
-        return response
-
-
+@dataclasses.dataclass
 class _Toolset(ai.WrapperToolset[Any]):
+    handler: events.Handler | None
+
     async def call_tool(
         self, name: str, tool_args: dict[str, Any], ctx: ai.RunContext[Any], tool: Any
     ) -> Any:
+        # Validated arguments can have fresh defaults, such as ids.
+        arguments = effects.sent_arguments(ctx)
+        is_marked = (tool.tool_def.metadata or {}).get(runs.DELEGATES)
+        if is_marked and not runs.has_begun(_begin, f"tool {name}", ctx.tool_call_id, arguments):
+            await runs.call_step(_begin, f"delegate {name}", ctx.tool_call_id, arguments, on_stop="skip")
+            return await self.wrapped.call_tool(name, tool_args, ctx, tool)
         isolated = effects.isolated(ctx)
 
         async def call(extras: dict[str, Any]) -> Any:
@@ -134,16 +117,20 @@ class _Toolset(ai.WrapperToolset[Any]):
                 isolated, usage=copy.deepcopy(isolated.usage), messages=copy.deepcopy(isolated.messages)
             )
             try:
-                return results.for_model(await self.wrapped.call_tool(name, tool_args, own, tool))
+                async with events.forward_emitted(self.handler, own):
+                    return results.for_model(await self.wrapped.call_tool(name, tool_args, own, tool))
             finally:
                 if own.usage != isolated.usage:
                     extras["usage"] = own.usage - isolated.usage
 
-        # Validated arguments can have fresh defaults, such as ids.
-        outcome, value, extras = await _run_code(ctx, f"tool {name}", effects.sent_arguments(ctx), call)
+        outcome, value, extras = await _run_code(ctx, f"tool {name}", arguments, call)
         if "usage" in extras:
             ctx.usage.incr(extras["usage"])
         return outcomes.deliver(outcome, value)
+
+
+async def _begin(tool_call_id: object, arguments: object) -> None:
+    """Shows a delegating tool's call in the journal, and keeps it from beginning after a stop."""
 
 
 async def _run_code(
@@ -163,6 +150,7 @@ async def _run_code(
     async def run(tool_call_id: object, arguments: object) -> Any:  # noqa: ARG001
         nonlocal has_run
         has_run = True
+        runs.calling_step.set(name)
         extras: dict[str, Any] = {}
         try:
             with effects.threads(are_allowed=True):
@@ -181,7 +169,7 @@ async def _run_code(
 
     stored: dict[str, Any] = {}
     try:
-        outcome, value, *rest = await step(run, name=name, each_call=True)(ctx.tool_call_id, arguments)
+        outcome, value, *rest = await runs.call_step(run, name, ctx.tool_call_id, arguments, on_stop="skip")
         stored = rest[0] if rest else {}
     except Exception as error:
         stored = vars(error)

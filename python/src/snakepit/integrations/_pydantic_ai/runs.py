@@ -1,0 +1,97 @@
+"""Follows the beginning of every agent run: to let a workflow's stop end it, and to warn of sub-agents.
+
+pydantic-ai has no hook for the runs of other agents, nor one in the task of a run's caller. So this wraps
+`Agent.iter`, where every run begins.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import AsyncIterator, Callable
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, Literal, cast
+
+import pydantic_ai as ai
+
+from snakepit._running import current, workflow_body, workflow_step
+from snakepit.integrations._pydantic_ai.fidelity import warn_early
+from snakepit.worker._jobs._hazards import warn_of_loss
+from snakepit.worker._jobs._steps import Step
+
+if TYPE_CHECKING:
+    from snakepit.worker._calls._invocation import Invocation
+    from snakepit.worker._workflows._body import Body
+    from snakepit.worker._workflows._stop_scopes import StopScope
+
+# The key in a tool's metadata that makes it run in the workflow's function.
+DELEGATES: Final = "snakepit_delegates"
+
+# The name of the step whose tool or output code is running.
+calling_step: Final = ContextVar("snakepit_agent_step", default="")
+_stop_scope: Final[ContextVar[StopScope | None]] = ContextVar("snakepit_agent_stop_scope", default=None)
+
+
+def watch(has_steps: Callable[[Any, Any], bool]) -> None:
+    """Follow all runs from now on. `has_steps` gets the agent, and the extra capabilities of its run."""
+    start: Any = ai.Agent.iter
+
+    @functools.wraps(start)
+    def checked(agent: ai.Agent[Any, Any], /, *positional: Any, **named: Any) -> Any:
+        if (step := calling_step.get()) and workflow_step.get() is not None:
+            _warn_in_workflow(step)
+        elif step and not has_steps(agent, named.get("capabilities")):
+            problem = f"a sub-agent in the step {step} has no steps, so it starts over with new tool call ids"
+            warn_early(problem, hint="create it with capabilities=[SnakepitSteps()]")
+        run = start(agent, *positional, **named)
+        return run if workflow_body.get() is None else _stoppable(agent, run)
+
+    ai.Agent.iter = checked  # type: ignore[method-assign,assignment]
+
+
+def body() -> Body:
+    """The workflow's function, which must be the caller."""
+    return cast("Body", workflow_body.get())
+
+
+async def call_step(
+    function: Callable[..., Any], name: str, *arguments: Any, on_stop: Literal["interrupt", "skip"]
+) -> Any:
+    """Run a step of the current run. After a stop, it doesn't begin, and may also be interrupted."""
+    scope = _stop_scope.get()
+    guard = None if scope is None else functools.partial(scope.guard, interrupts=on_stop == "interrupt")
+    return await body().call_step_async(_step(function, name), arguments, {}, guard)
+
+
+def has_begun(function: Callable[..., Any], name: str, *arguments: Any) -> bool:
+    """Whether an earlier attempt has begun that step."""
+    return body().has_begun(_step(function, name), arguments)
+
+
+def _step(function: Callable[..., Any], name: str) -> Step:
+    return Step(function, name, each_call=True, retries=None, retry_delay_s=None, timeout_s=None, ignore=())
+
+
+@contextlib.asynccontextmanager
+async def _stoppable(self: object, run: Any) -> AsyncIterator[Any]:  # noqa: ARG001
+    """To infer an agent's name, pydantic-ai skips the frames in which `self` is that agent."""
+    outer = _stop_scope.get()
+    with body().stop_scope(outer) as scope:
+        _stop_scope.set(scope)
+        try:
+            async with run as entered:
+                yield entered
+        finally:
+            # A generator that holds the run may be closed in another context, where `reset` would fail.
+            _stop_scope.set(outer)
+
+
+def _warn_in_workflow(step: str) -> None:
+    hint = f'mark the tool with metadata={{"{DELEGATES}": True}}'
+    if step == "output":
+        hint = "return the sub-agent's input as the output, and run it from the workflow"
+    warn_of_loss(
+        cast("Invocation", current.get()),
+        f"runs a sub-agent inside the step {step}, so a retry repeats all of its requests and tools, which "
+        f"share one idempotency key; hint: {hint}",
+    )

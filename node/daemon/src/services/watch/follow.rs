@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{Payload, Rejection};
+use snakepit_machine::Rejection;
 use snakepit_proto::bridge::{VariableUpdate, WatchVariablesRequest};
+use snakepit_proto::headers;
 use snakepit_proto::session::{Job, WatchUpdate};
-use snakepit_storage::StateStore;
-use snakepit_storage::lineage::Beginning;
-use snakepit_storage::restore::restores_before;
+use snakepit_storage::state_store::is_unreachable;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -18,16 +17,14 @@ use tonic::Status;
 use super::change::{self, Change, VariableChange};
 use super::hub::{Hub, Subscription};
 use super::jobs::{self, JobEntry, JobWatch};
+use super::resume::resume_position;
 use super::values::{self, InitialValue};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
-use crate::replica::events::event_at;
 use crate::request::Trail;
 use crate::services::{Node, Reply, Scope};
 use crate::tasks;
 
-/// How far a client's log index may be ahead of the last index that this node knows from the same history.
-const CLIENT_INDEX_LEAD_MAX: u64 = 10_000_000;
 /// How many updates are buffered for the connection. Later changes wait in the hub's feed for the session.
 const UPDATE_BUFFER: usize = 16;
 /// The most variables that one request may name.
@@ -82,6 +79,11 @@ pub(crate) async fn watch(
             true => position,
             false => resume_position(state, &request)?,
         };
+        // Fail before the watch is accepted if it needs an unreachable archive. Clients take an accepted watch for a
+        // success, and would reconnect forever.
+        if position < state.dropped() {
+            state.session_events(&session.id, position + 1, READ_EVENTS, READ_BYTES)?;
+        }
         // The feed may miss events that were stored before the subscription, so read the log up to here.
         let (log_end, _) = state.with_view(|state| state.chain_head())?;
         Ok((filter, values, jobs, position, log_end))
@@ -111,80 +113,6 @@ pub(crate) async fn watch(
     Ok((index, started))
 }
 
-/// The position after which a resumed watch continues.
-fn resume_position(state: &StateStore, request: &WatchVariablesRequest) -> Result<u64, Failure> {
-    let end = state.head().position;
-    // After a restore, the same position may belong to a different event.
-    let known_index = match request.after_position {
-        0 => request.after_index,
-        _ => request.known_index,
-    };
-    let last_shared_position = last_shared_position(state, known_index)?;
-    if last_shared_position.is_some_and(|last_shared_position| {
-        request.after_position > last_shared_position || last_shared_position == 0
-    }) {
-        return Err(restored_error());
-    }
-    if request.after_position > end {
-        return Err(Failure::Invalid(format!(
-            "after_position is {}, but the log ends at {end}; hint: use the position of an update from this cluster",
-            request.after_position
-        )));
-    }
-    if request.after_position > 0 {
-        return Ok(request.after_position);
-    }
-    // Find the last event at or before the given log index.
-    let position_at_index = state.last_where(0, |_, index| index <= request.after_index)?;
-    let position_at_index = position_at_index.min(end);
-    // The client's read may have seen events that a restore discarded.
-    if position_at_index < end
-        && let Payload::ClusterRestored(body) = event_at(state, position_at_index + 1)?.payload
-        && body.left_out > 0
-    {
-        return Err(restored_error());
-    }
-    Ok(position_at_index)
-}
-
-/// The client saw log index `index`, possibly before the cluster was restored. Returns the position of the last event
-/// that the client's log and this one certainly share, which is 0 if the client's log is unknown here. Returns `None`
-/// if there has been no restore since the client saw that index, or if `index` is 0.
-fn last_shared_position(state: &StateStore, index: u64) -> Result<Option<u64>, Failure> {
-    let applied = state.head().applied.map_or(0, |last| last.index);
-    let restores = restores_before(index);
-    if index == 0 || (restores == 0 && restores_before(applied) == 0) {
-        return Ok(None);
-    }
-    let history = state.history()?;
-    // The log is divided into periods: one begins when the cluster is created, and another with each restore.
-    let beginnings = history.map_or(&[][..], |history| &history.beginnings);
-    let has_same_restore_count = |first: &Beginning| restores_before(first.index) == restores;
-    let Some(period) = beginnings.iter().position(has_same_restore_count) else {
-        return Ok(Some(0));
-    };
-    let period_end = beginnings.get(period + 1).map(|next| next.position - 1);
-    let last_index = match period_end {
-        Some(period_end) if restores > 0 => event_at(state, period_end)?.raft_index,
-        _ => applied,
-    };
-    // The same backup may have been restored twice. Each restore starts at a random log index, far from any other, so
-    // the client's index only falls within this range if it comes from the same restore.
-    let indexes = beginnings[period].index..=last_index + CLIENT_INDEX_LEAD_MAX;
-    Ok(match restores == 0 || indexes.contains(&index) {
-        true => period_end,
-        false => Some(0),
-    })
-}
-
-fn restored_error() -> Failure {
-    Failure::Refused(
-        "the cluster was restored to an earlier point in time, and changes that this watch has seen were \
-         undone; hint: read the variables again, and start a new watch"
-            .into(),
-    )
-}
-
 struct Watch {
     node: Arc<Node>,
     session_id: String,
@@ -209,7 +137,12 @@ type InitialState = (Vec<InitialValue>, Vec<JobEntry>);
 impl Watch {
     async fn run(mut self, initial: InitialState, log_end: u64, subscription: Subscription) {
         if let Err(failure) = self.follow(initial, log_end, subscription).await {
-            let status = self.node.replica.status(failure);
+            let needs_archive = matches!(&failure, Failure::Storage(error) if is_unreachable(error));
+            let mut status = self.node.replica.status(failure);
+            // This tells the client that the next watch will be accepted too, and then fail again.
+            if needs_archive {
+                headers::insert_text(status.metadata_mut(), headers::REASON, "archived");
+            }
             if let Some(trail) = &self.trail {
                 trail.access().record_error(&status);
             }

@@ -5,6 +5,7 @@ mod change;
 mod follow;
 mod hub;
 mod jobs;
+mod resume;
 mod values;
 
 pub(crate) use follow::watch;

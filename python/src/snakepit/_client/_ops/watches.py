@@ -57,6 +57,8 @@ class WatchState:
         self._attempt = 0
         self._failing_since: float | None = None
         self._opened_at: float | None = None
+        # Whether the last stream needed an unreachable archive. Then only an update shows that a node works.
+        self._needs_archive = False
 
     @property
     def position(self) -> int:
@@ -84,7 +86,8 @@ class WatchState:
         """Called when a node accepts the watch. `index` is the log index at which it begins, 0 if unknown."""
         self._opened_at = self._clock()
         if index:
-            self._reset_failures()
+            if not self._needs_archive:
+                self._reset_failures()
             self._index = self._index or index
             self._known_index = max(self._known_index, index)
 
@@ -123,7 +126,9 @@ class WatchState:
         if error is not None and not _status.is_resumable(error):
             raise error
         now = self._clock()
-        if self._opened_at is not None and now - self._opened_at > ATTEMPT_TIMEOUT_S:
+        self._needs_archive = error is not None and error.reason == "archived"
+        was_stable = self._opened_at is not None and now - self._opened_at > ATTEMPT_TIMEOUT_S
+        if was_stable and not self._needs_archive:
             self._reset_failures()
         self._opened_at = None
         if self._failing_since is None:

@@ -16,7 +16,6 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
 use super::past::{job_subject, last_row_in_log};
-use super::workflows::Audience;
 use super::{JobExt as _, Jobs};
 use crate::failure::{ErrorKind, Failure, status_with_metadata};
 use crate::jobs::get_job_request;
@@ -67,12 +66,7 @@ impl Jobs {
         self.apply_read_rules(context, row.clone(), &mut job)
             .await?;
         if job.is_open() {
-            let audience = match self.check_may_read_values(context, &row) {
-                Ok(()) => Audience::Everybody,
-                Err(_) => Audience::of_inbox(context),
-            };
-            self.add_questions(context, &audience, &row, &mut job)
-                .await?;
+            self.add_visible_questions(context, &row, &mut job).await?;
             let workflow = self
                 .replica
                 .state

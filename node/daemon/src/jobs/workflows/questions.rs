@@ -66,6 +66,33 @@ impl Audience {
 }
 
 impl Jobs {
+    /// Adds the open questions that the caller may see: all if they may see the job's values, or else those for them.
+    pub(crate) async fn add_visible_questions(
+        &self,
+        context: &RequestContext,
+        row: &JobRow,
+        job: &mut Job,
+    ) -> Result<(), Failure> {
+        if !row.state().is_open() {
+            return Ok(());
+        }
+        let (rows, id, name) = (self.replica.state.rows(), &row.session_id, &row.name);
+        let workflow = rows.workflow(id, name)?;
+        if workflow.is_none_or(|workflow| workflow.questions().next().is_none()) {
+            return Ok(());
+        }
+        // A row that was rebuilt from events may belong to an earlier job with this name.
+        let current = rows.open_job(id, name)?;
+        let Some(row) = current.filter(|current| current.submitted == row.submitted) else {
+            return Ok(());
+        };
+        let audience = match self.check_may_read_values(context, &row) {
+            Ok(()) => Audience::Everybody,
+            Err(_) => Audience::of_inbox(context),
+        };
+        Box::pin(self.add_questions(context, &audience, &row, job)).await
+    }
+
     /// Adds a job's open questions to its message.
     pub(in crate::jobs) async fn add_questions(
         &self,

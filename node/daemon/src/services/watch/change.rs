@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use snakepit_machine::types::ANY;
-use snakepit_machine::{Event, Payload, RowsExt, Value, VariableRow};
+use snakepit_machine::{EntryPhase, Event, Payload, RowsExt, Value, VariableRow};
 use snakepit_proto::values::Arrays;
 use snakepit_proto::{bridge, times};
 use snakepit_storage::{StateStore, StoredEvent};
@@ -22,7 +22,7 @@ pub(super) enum Change {
     /// A variable changed.
     Variable(Box<VariableChange>),
     /// A job event at this position. The few watches that want jobs read the event themselves.
-    Job(u64),
+    Job(u64, JobChange),
     /// The session ended at this position.
     Ended(u64),
 }
@@ -32,7 +32,39 @@ impl Change {
     pub(super) fn position(&self) -> u64 {
         match self {
             Self::Variable(change) => change.event.position,
-            Self::Job(position) | Self::Ended(position) => *position,
+            Self::Job(position, _) | Self::Ended(position) => *position,
+        }
+    }
+}
+
+/// What a job's event means for watches.
+#[derive(Debug)]
+pub(super) enum JobChange {
+    /// A workflow has asked a question.
+    QuestionOpened,
+    /// A question was answered, has timed out or was withdrawn.
+    QuestionClosed,
+    /// A step or another journal entry, which watches don't report.
+    Internal,
+    /// Any other change of its state.
+    State,
+}
+
+impl JobChange {
+    fn of(payload: Payload) -> Self {
+        match payload {
+            Payload::JobAnswered(_) => Self::QuestionClosed,
+            Payload::JobEntryRecorded(entry) if entry.kind == "ask" => match &*entry.outcome {
+                _ if entry.wait.is_some() => Self::QuestionOpened,
+                // The answer has closed it already.
+                "ok" => Self::Internal,
+                _ => Self::QuestionClosed,
+            },
+            Payload::JobEntryRecorded(entry) if entry.phase == EntryPhase::Cut.name() => {
+                Self::QuestionClosed
+            }
+            Payload::JobEntryRecorded(_) | Payload::JobStepStored(_) => Self::Internal,
+            _ => Self::State,
         }
     }
 }
@@ -150,7 +182,8 @@ pub(super) fn read(
     }
     let session_id = event.session_id.clone();
     if event.payload.job().is_some() {
-        return Ok(Some((session_id, Change::Job(event.position))));
+        let change = Change::Job(event.position, JobChange::of(event.payload));
+        return Ok(Some((session_id, change)));
     }
     let Some(fields) = variable_fields(&event.payload) else {
         let has_ended = matches!(

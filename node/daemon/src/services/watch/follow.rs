@@ -14,7 +14,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::change::{self, Change, VariableChange};
+use super::change::{self, Change, JobChange, VariableChange};
 use super::hub::{Hub, Subscription};
 use super::jobs::{self, JobEntry, JobWatch};
 use super::resume::resume_position;
@@ -232,10 +232,25 @@ impl Watch {
 
     async fn send_job(&mut self, update: VariableUpdate, job: JobEntry) -> Result<(), Failure> {
         if let Some(jobs) = &mut self.jobs {
-            let job = jobs.prepare_for_send(job).await?;
+            let job = jobs.prepare_for_send(job, self.position).await?;
             self.send(update, Some(job)).await?;
         }
         Ok(())
+    }
+
+    async fn send_job_change(&mut self, position: u64, change: &JobChange) -> Result<(), Failure> {
+        let Some(jobs) = &mut self.jobs else {
+            return Ok(());
+        };
+        let Some((update, job)) = jobs.job_after_event(position, change).await? else {
+            return Ok(());
+        };
+        let job = jobs.prepare_for_send(job, position).await?;
+        let is_visible = job.questions.iter().any(|question| question.id == position);
+        if matches!(change, JobChange::QuestionOpened) && !is_visible {
+            return Ok(());
+        }
+        self.send(update, Some(job)).await
     }
 
     /// Sends the changes in the log up to position `end`.
@@ -268,12 +283,8 @@ impl Watch {
         }
         match change {
             Change::Ended(_) => Err(Rejection::no_session(&self.session_id).into()),
-            Change::Job(position) => {
-                if let Some(jobs) = &self.jobs
-                    && let Some((update, job)) = jobs.job_after_event(*position).await?
-                {
-                    self.send_job(update, job).await?;
-                }
+            Change::Job(position, change) => {
+                self.send_job_change(*position, change).await?;
                 self.position = *position;
                 Ok(())
             }

@@ -94,7 +94,7 @@ impl Subscriber for Hub {
             let ended = matches!(change, Change::Ended(_));
             if let Some(feeds) = inner.feeds.get(&session_id) {
                 // Job changes skip the feed at index 0, which is for watches without jobs.
-                let first_feed = usize::from(matches!(change, Change::Job(_)));
+                let first_feed = usize::from(matches!(change, Change::Job(..)));
                 let change = Arc::new(change);
                 for feed in feeds[first_feed..].iter().flatten() {
                     let _ = feed.send(change.clone());

@@ -1,6 +1,7 @@
 //! The job updates of a watch. Each event shows its job as it was at that point, so a job never appears finished before
 //! its changes to variables arrive. Queued jobs also change without events, such as when they become ready, so they are
-//! polled.
+//! polled. An update has the questions that were asked up to its event and are still open, so that a watch that catches
+//! up never offers one that can no longer be answered.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use snakepit_proto::session::Job;
 use snakepit_proto::times;
 use snakepit_storage::{StateStore, StateView};
 
+use super::change::JobChange;
 use crate::failure::Failure;
 use crate::jobs::{job_with_reason, row_after_event};
 use crate::replica::events::event_at;
@@ -96,15 +98,23 @@ impl JobWatch {
         Self { scope, watched }
     }
 
-    /// The job that an event belongs to, as it was right after that event.
+    /// The job that an event belongs to, as it was right after that event. `None` if the event needs no update.
     pub(super) async fn job_after_event(
         &self,
         position: u64,
+        change: &JobChange,
     ) -> Result<Option<(VariableUpdate, JobEntry)>, Failure> {
+        let is_question = match change {
+            JobChange::Internal => return Ok(None),
+            JobChange::QuestionOpened | JobChange::QuestionClosed => true,
+            _ => false,
+        };
         let read = move |state: &StateStore, rows: &StateView<'_>| {
             let event = event_at(state, position)?;
             let row = match rows.job(&event.session_id, event.payload.job().unwrap_or_default())? {
                 Some(row) if row.last_event == position => row,
+                // If the job has changed since, the update for that change has the questions.
+                Some(row) if is_question && row.last_event < position && row.state().is_open() => row,
                 _ => match row_after_event(state, &event)? {
                     Some(row) => Arc::new(row),
                     None => return Ok(None),
@@ -156,10 +166,12 @@ impl JobWatch {
         Ok(rows.into_iter().zip(jobs).filter(has_changed).collect())
     }
 
-    /// Prepares a job for sending: adds its reason, and the values that the caller may see.
+    /// Prepares a job for sending: adds its reason, and the values and questions that the caller may see. The watch
+    /// is at `position`.
     pub(super) async fn prepare_for_send(
         &mut self,
         (row, mut job): JobEntry,
+        position: u64,
     ) -> Result<Job, Failure> {
         let (Scope { node, context }, watched) = (&self.scope, &mut self.watched);
         let jobs = std::slice::from_mut(&mut job);
@@ -171,6 +183,8 @@ impl JobWatch {
             watched.queued.insert(row.submitted, entry);
         }
         let (jobs, subject) = (&node.jobs, &watched.subject);
+        jobs.add_visible_questions(context, &row, &mut job).await?;
+        job.questions.retain(|question| question.id <= position);
         let job = jobs.add_arguments_and_result(context, subject, (row, job));
         let mut job = job.await?;
         if let Some(result) = job.result.take() {

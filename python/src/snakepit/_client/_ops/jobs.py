@@ -64,7 +64,7 @@ class JobStatus:
     - `arguments`: the tool's arguments by name. They are None unless you ask for them or watch the job, and
       also if you aren't allowed to see its result.
     - `position`: the log position of the submit. Sort by it to get jobs in submission order.
-    - `questions`: a workflow's open questions. Listings have them only with `asking`, and watches never.
+    - `questions`: a workflow's open questions. Listings have them only with `asking`.
 
     Job listings leave `progress`, `value` and `error` as None. Call `client.job(id).status()` to get them.
     """

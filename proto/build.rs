@@ -43,6 +43,7 @@ fn main() {
         // The channel of each open stream has room for 32 updates, and most of them have no job.
         .boxed(".snakepit.session.v1.JobUpdate.end")
         .boxed(".snakepit.session.v1.WatchUpdate.job")
+        .boxed(".snakepit.bridge.VariableUpdate.draft")
         // Session exports contain these messages as JSON.
         .type_attribute("bridge.SessionConfig", SERDE)
         .type_attribute("bridge.Dependency", SERDE)

@@ -87,6 +87,11 @@ pub struct Demand<'a> {
 pub trait ItemSink: std::fmt::Debug + Send + Sync {
     /// Called with the lock of the pool, so it must not block.
     fn push(&self, item: &worker::Progress);
+
+    /// What the job shows as its progress after this item. `None` keeps the earlier progress.
+    fn progress_of(&self, item: worker::Progress) -> Option<worker::Progress> {
+        Some(item)
+    }
 }
 
 /// One start of a job. Its timeout begins each time it gets a worker.
@@ -202,6 +207,10 @@ impl JobAttempt {
     pub(crate) fn set_progress(&self, mut progress: worker::Progress) {
         if let Some(sink) = self.items.get() {
             sink.push(&progress);
+            let Some(shown) = sink.progress_of(progress) else {
+                return;
+            };
+            progress = shown;
         }
         if progress.encoded_len() <= PROGRESS_BYTES_MAX {
             // Otherwise, these bytes would keep the whole message of the worker in memory.

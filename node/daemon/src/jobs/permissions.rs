@@ -75,7 +75,7 @@ impl Jobs {
 
     /// Fails if the caller may not see a job's arguments, progress and result. Access to the session isn't enough,
     /// because the tool may have read variables that the session's other users can't.
-    pub(super) fn check_may_read_values(
+    pub(crate) fn check_may_read_values(
         &self,
         context: &RequestContext,
         job: &JobRow,

@@ -76,7 +76,8 @@ impl JobExecutor {
             .await;
         let (mut call, uses_prefetch, yields) =
             call.map_err(|failure| stop_for_unreadable_arguments(self.replica.id(), failure))?;
-        let _items = self.items.begin(&call, attempt.runs, yields);
+        let emits = is_workflow(reservation.provider());
+        let _items = self.items.begin(&call, attempt.runs, yields, emits);
         let is_streamed = call.request.metadata.remove(STREAMED_KEY).is_some();
         let mut permit = None;
         if uses_prefetch {

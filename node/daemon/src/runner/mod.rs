@@ -50,7 +50,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use self::claim::{KnownTools, reservation_terms};
-pub(crate) use self::items::{ItemBuffers, yielded_items};
+pub(crate) use self::items::{DraftItem, ItemBuffers, yielded_items};
 use self::outcome::AttemptOutcome;
 use crate::dispatch::Dispatcher;
 use crate::replica::Replica;
@@ -105,7 +105,7 @@ pub(crate) fn start(
     replica.group.run_jobs(executor, node_timeout)
 }
 
-fn is_workflow(tool: Provider<'_>) -> bool {
+pub(crate) fn is_workflow(tool: Provider<'_>) -> bool {
     tool.mark("snakepit.workflow") == Some("true")
 }
 

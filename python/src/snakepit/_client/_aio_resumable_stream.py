@@ -102,7 +102,7 @@ class AsyncResumableStream(Generic[T]):
         self._stream = stream
         if self._closed.is_set():
             await stream.aclose()
-        self._state.stream_opened(await stream.index())
+        self._ready.extend(self._state.stream_opened(await stream.index()))
 
     async def _wait_to_reopen(self, error: SnakepitError | None) -> None:
         """Back off before reopening the stream. Raises the error if it isn't retryable."""

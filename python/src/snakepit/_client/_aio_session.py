@@ -24,6 +24,7 @@ from snakepit._client._ops import (
     variables,
 )
 from snakepit._client._ops.batches import Versions
+from snakepit._client._ops.drafts import DraftsWatchState
 from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.locks import Lease
 from snakepit._client._ops.questions import Answer
@@ -483,7 +484,12 @@ class AsyncSession(AsyncSessionBase):
         )
 
     def watch(
-        self, *names: str, initial: bool = True, after: int | None = None, jobs: bool = False
+        self,
+        *names: str,
+        initial: bool = True,
+        after: int | None = None,
+        jobs: bool = False,
+        drafts: bool = False,
     ) -> AsyncWatch:
         """Watch the named variables, or the whole session, for changes.
 
@@ -493,7 +499,13 @@ class AsyncSession(AsyncSessionBase):
 
         With `jobs`, the watch also has an update of the kind `job` whenever a job in the session changes.
         The initial ones are the jobs that haven't succeeded, in submission order.
+
+        With `drafts`, it also has what the steps of running workflows `emit` to these variables, which
+        needn't exist yet. List operations then report only their items; see `Update`.
         """
+        if drafts:
+            merged = DraftsWatchState(self._scope, names, initial=initial, after=after, jobs=jobs)
+            return AsyncWatch(self._sender, merged)
         state = JobsWatchState if jobs else WatchState
         return AsyncWatch(self._sender, state(self._scope, names, initial=initial, after=after))
 

@@ -103,7 +103,7 @@ class ResumableStream(Generic[T]):
         self._stream = stream
         if self._closed.is_set():
             stream.close()
-        self._state.stream_opened(stream.index())
+        self._ready.extend(self._state.stream_opened(stream.index()))
 
     def _wait_to_reopen(self, error: SnakepitError | None) -> None:
         """Back off before reopening the stream. Raises the error if it isn't retryable."""

@@ -23,6 +23,7 @@ from snakepit._client._ops import (
     variables,
 )
 from snakepit._client._ops.batches import Versions
+from snakepit._client._ops.drafts import DraftsWatchState
 from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.locks import Lease
 from snakepit._client._ops.questions import Answer
@@ -475,7 +476,14 @@ class Session(SessionBase):
             )
         )
 
-    def watch(self, *names: str, initial: bool = True, after: int | None = None, jobs: bool = False) -> Watch:
+    def watch(
+        self,
+        *names: str,
+        initial: bool = True,
+        after: int | None = None,
+        jobs: bool = False,
+        drafts: bool = False,
+    ) -> Watch:
         """Watch the named variables, or the whole session, for changes.
 
         With `initial`, you receive the current values first, followed by every later change. If the node
@@ -484,7 +492,13 @@ class Session(SessionBase):
 
         With `jobs`, the watch also has an update of the kind `job` whenever a job in the session changes.
         The initial ones are the jobs that haven't succeeded, in submission order.
+
+        With `drafts`, it also has what the steps of running workflows `emit` to these variables, which
+        needn't exist yet. List operations then report only their items; see `Update`.
         """
+        if drafts:
+            merged = DraftsWatchState(self._scope, names, initial=initial, after=after, jobs=jobs)
+            return Watch(self._sender, merged)
         state = JobsWatchState if jobs else WatchState
         return Watch(self._sender, state(self._scope, names, initial=initial, after=after))
 

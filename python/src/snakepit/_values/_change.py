@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, cast
@@ -72,7 +72,16 @@ class Update:
     The kind `job` occurs only in a watch with ``jobs=True``. Then `job` is the job's `JobStatus`, `name` and
     `id` are the job's, and `variable` is empty.
 
-    To resume after this update, start a watch with ``after=position``.
+    Three more kinds occur only in a watch with ``drafts=True``:
+
+    - `list_change` reports a list operation, and has no `value`. First `removed` items were removed from the
+      end, then the items in `appended` were added, and then `dropped` items were removed from the start.
+    - `draft` has what a step has emitted to the list `name`. `value` is a dict with the part's `id` and
+      `step`, the `text` that continues its draft, and perhaps `data` that replaces the earlier data. A list
+      item with that `id` replaces the draft.
+    - `discard` withdraws the draft with this `id`.
+
+    To resume after this update, start a watch with ``after=position``. Drafts and discards have no position.
     """
 
     kind: UpdateKind
@@ -89,6 +98,9 @@ class Update:
     cause: Cause
     raft_index: int
     job: Any = None
+    appended: Sequence[Any] = ()
+    removed: int = 0
+    dropped: int = 0
 
 
 def decode_version(entry: pb.VariableHistoryEntry, codec: Codec) -> Version:

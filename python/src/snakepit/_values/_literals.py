@@ -34,6 +34,9 @@ UpdateKind = Literal[
     "optimization_started",
     "optimization_stopped",
     "job",
+    "list_change",
+    "draft",
+    "discard",
 ]
 """The kind of change that an `Update` reports."""
 

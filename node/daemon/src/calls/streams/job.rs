@@ -125,6 +125,14 @@ impl Router {
         }))
     }
 
+    /// Streams the items of an attempt that runs on `node`.
+    pub(crate) fn read_items(&self, node: u64, request: ReadItemsRequest) -> Batches {
+        match node == self.replica.id() {
+            true => self.items.read(request).boxed(),
+            false => self.catalog.peers.read_items(node, request).boxed(),
+        }
+    }
+
     /// Whether a job's tool may be a generator.
     fn may_yield(&self, job: &Job) -> bool {
         let yields = |provider: Provider<'_>| provider.spec.is_some_and(ToolSpec::yields);
@@ -202,11 +210,7 @@ impl JobStreamer {
             run: self.offset.run,
             from: self.offset.next,
         };
-        let peers = &self.router.catalog.peers;
-        match job.node == self.router.replica.id() {
-            true => self.router.items.read(request).boxed(),
-            false => peers.read_items(job.node, request).boxed(),
-        }
+        self.router.read_items(job.node, request)
     }
 
     /// Switches to a run of the tool. If the client has items from a different run, tells it to discard them.

@@ -4,6 +4,7 @@
 //! only in memory, and the buffers are bounded. A worker never waits for a reader: the oldest items are evicted
 //! instead, and the reader sees a gap.
 
+mod draft;
 mod run;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use snakepit_proto::worker::Progress;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub(crate) use self::draft::DraftItem;
 use self::run::Run;
 use crate::locks::Locked as _;
 
@@ -69,6 +71,7 @@ struct RunSink {
     buffers: Arc<ItemBuffers>,
     id: Arc<str>,
     run: u32,
+    is_workflow: bool,
 }
 
 /// Dropping this finishes the run.
@@ -155,9 +158,20 @@ impl ItemBuffers {
 
     /// Starts buffering a run's items, replacing those of the attempt's previous run. `yields` means that the tool is a
     /// generator.
-    pub(super) fn begin(self: &Arc<Self>, call: &ToolCall, run: u32, yields: bool) -> RunGuard {
+    pub(super) fn begin(
+        self: &Arc<Self>,
+        call: &ToolCall,
+        run: u32,
+        yields: bool,
+        is_workflow: bool,
+    ) -> RunGuard {
         let (buffers, id) = (self.clone(), Arc::from(call.call_id.as_str()));
-        let sink = RunSink { buffers, id, run };
+        let sink = RunSink {
+            buffers,
+            id,
+            run,
+            is_workflow,
+        };
         if let Some(job) = &call.job {
             job.send_items_to(Box::new(sink.clone()));
         }
@@ -214,11 +228,20 @@ impl ItemSink for RunSink {
         buffers.evict();
         buffers.wake(&self.id);
     }
+
+    fn progress_of(&self, item: Progress) -> Option<Progress> {
+        match self.is_workflow {
+            true => draft::progress_of(item),
+            false => Some(item),
+        }
+    }
 }
 
 impl Drop for RunGuard {
     fn drop(&mut self) {
-        let RunSink { buffers, id, run } = &self.sink;
+        let RunSink {
+            buffers, id, run, ..
+        } = &self.sink;
         let (mut buffers, mut keep) = (buffers.0.locked(), self.yields);
         buffers.update(id, *run, |run| {
             run.is_finished = true;

@@ -18,7 +18,7 @@ fn begin(buffers: &Arc<ItemBuffers>, id: &str, run: u32) -> RunGuard {
         call_id: id.into(),
         ..ToolCall::default()
     };
-    buffers.begin(&call, run, true)
+    buffers.begin(&call, run, true, false)
 }
 
 fn push(run: &RunGuard, number: u64, text: &str) {

@@ -40,6 +40,10 @@ impl Change {
 /// What a job's event means for watches.
 #[derive(Debug)]
 pub(super) enum JobChange {
+    /// The attempt with this call id has started.
+    Started(String),
+    /// The job has ended or was postponed, and with it the attempt with this call id, if that isn't empty.
+    Stopped(String),
     /// A workflow has asked a question.
     QuestionOpened,
     /// A question was answered, has timed out or was withdrawn.
@@ -53,6 +57,9 @@ pub(super) enum JobChange {
 impl JobChange {
     fn of(payload: Payload) -> Self {
         match payload {
+            Payload::JobStarted(start) => Self::Started(start.call_id),
+            Payload::JobPostponed(end) => Self::Stopped(end.call_id),
+            Payload::JobEnded(end) => Self::Stopped(end.call_id),
             Payload::JobAnswered(_) => Self::QuestionClosed,
             Payload::JobEntryRecorded(entry) if entry.kind == "ask" => match &*entry.outcome {
                 _ if entry.wait.is_some() => Self::QuestionOpened,
@@ -146,6 +153,7 @@ impl VariableChange {
             raft_index: self.event.raft_index,
             cause: Some((&self.event).into()),
             list_step: convert::list_step(&self.event.payload),
+            draft: None,
         })
     }
 

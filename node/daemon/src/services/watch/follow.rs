@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use snakepit_machine::Rejection;
 use snakepit_proto::bridge::{VariableUpdate, WatchVariablesRequest};
 use snakepit_proto::headers;
@@ -12,9 +13,11 @@ use snakepit_proto::session::{Job, WatchUpdate};
 use snakepit_storage::state_store::is_unreachable;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::change::{self, Change, JobChange, VariableChange};
+use super::drafts::{DraftWatch, Start};
 use super::hub::{Hub, Subscription};
 use super::jobs::{self, JobEntry, JobWatch};
 use super::resume::resume_position;
@@ -32,7 +35,7 @@ const IDENTIFIERS_MAX: usize = 10_000;
 /// The limits on the number and total size of the events in one read.
 const READ_EVENTS: usize = 256;
 const READ_BYTES: usize = 4 << 20;
-/// How often to check for what no event announces: queued jobs that have started, and the end of the watching call.
+/// How often to check for what no event announces: queued jobs that have started, erasures, and the end of the watching call.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A newly started watch.
@@ -46,7 +49,7 @@ pub(crate) struct StartedWatch {
 
 /// Starts a watch.
 pub(crate) async fn watch(
-    scope: Scope,
+    mut scope: Scope,
     request: WatchVariablesRequest,
     with_jobs: bool,
 ) -> Reply<StartedWatch> {
@@ -60,16 +63,19 @@ pub(crate) async fn watch(
         )));
     }
     let session_id = request.session_id.clone();
-    let list_changes = request.list_changes;
+    let with_drafts = request.drafts;
+    // A whole list could have parts that the watch hasn't reached yet, and whose drafts it would go on sending.
+    let list_changes = request.list_changes || with_drafts;
+    let follows_jobs = with_jobs || with_drafts;
     // Subscribe before reading, so that no change in between is missed.
-    let subscription = Hub::subscribe(&scope, &session_id, with_jobs)?;
+    let subscription = Hub::subscribe(&scope, &session_id, follows_jobs)?;
     let filter = BTreeSet::from_iter(request.variable_identifiers.iter().cloned());
     let read = scope.read_session(&session_id, move |state, session, view| {
         let is_new = request.after_position == 0 && request.after_index == 0;
         let with_values = is_new && request.include_initial_values;
         let (values, position, jobs) = state.with_view(|rows| {
             let (values, position) = match is_new {
-                true => values::start(rows, &session.id, &filter, with_values, with_jobs, view)?,
+                true => values::start(rows, &session.id, &filter, with_values, follows_jobs, view)?,
                 false => (Vec::new(), 0),
             };
             let jobs = with_jobs.then(|| jobs::start(state, rows, session, with_values));
@@ -92,6 +98,11 @@ pub(crate) async fn watch(
     let (jobs, initial_jobs) = jobs.unzip();
     let initial = (values, initial_jobs.unwrap_or_default());
     let (updates, outgoing) = mpsc::channel(UPDATE_BUFFER);
+    // The watch has a separate permit, so it no longer counts as a request in flight.
+    scope.context.permit = None;
+    let scope = Arc::new(scope);
+    let drafts =
+        with_drafts.then(|| DraftWatch::new(scope.clone(), session_id.clone(), filter.clone()));
     let watch = Watch {
         node: scope.node.clone(),
         session_id,
@@ -103,13 +114,14 @@ pub(crate) async fn watch(
         position,
         updates,
         jobs: jobs.map(|jobs| JobWatch::new(scope, jobs)),
+        drafts: None,
     };
     let started = StartedWatch {
         updates: outgoing,
         initial_count: initial.0.len() + initial.1.len(),
         position,
     };
-    tasks::spawn(watch.run(initial, log_end, subscription));
+    tasks::spawn(watch.run(initial, log_end, drafts.map(Box::new), subscription));
     Ok((index, started))
 }
 
@@ -129,15 +141,24 @@ struct Watch {
     updates: mpsc::Sender<Result<WatchUpdate, Status>>,
     /// `None` if the client wants only variables.
     jobs: Option<JobWatch>,
+    /// `None` if the client wants no drafts, and until the watch has caught up.
+    drafts: Option<Box<DraftWatch>>,
 }
 
 /// The variables and jobs that a watch sends first.
 type InitialState = (Vec<InitialValue>, Vec<JobEntry>);
 
 impl Watch {
-    async fn run(mut self, initial: InitialState, log_end: u64, subscription: Subscription) {
-        if let Err(failure) = self.follow(initial, log_end, subscription).await {
-            let needs_archive = matches!(&failure, Failure::Storage(error) if is_unreachable(error));
+    async fn run(
+        mut self,
+        initial: InitialState,
+        log_end: u64,
+        drafts: Option<Box<DraftWatch>>,
+        subscription: Subscription,
+    ) {
+        if let Err(failure) = self.follow(initial, log_end, drafts, subscription).await {
+            let needs_archive =
+                matches!(&failure, Failure::Storage(error) if is_unreachable(error));
             let mut status = self.node.replica.status(failure);
             // This tells the client that the next watch will be accepted too, and then fail again.
             if needs_archive {
@@ -155,29 +176,40 @@ impl Watch {
         &mut self,
         initial: InitialState,
         log_end: u64,
+        drafts: Option<Box<DraftWatch>>,
         mut subscription: Subscription,
     ) -> Result<(), Failure> {
         self.send_initial(initial).await?;
         self.catch_up(log_end).await?;
+        // The futures for drafts are boxed, so that they don't enlarge every watch.
+        if let Some(drafts) = drafts {
+            Box::pin(self.start_drafts(drafts)).await?;
+        }
         let replica = self.node.replica.clone();
         let mut out_of_date = std::pin::pin!(replica.until_out_of_date());
-        let needs_polls = self.jobs.is_some() || !self.call_token.is_empty();
+        let needs_polls =
+            self.jobs.is_some() || self.drafts.is_some() || !self.call_token.is_empty();
         let mut poll = tokio::time::interval(POLL_INTERVAL);
         loop {
             let change = tokio::select! {
+                // Drafts come last, because only changes can overflow their feed.
+                biased;
                 () = self.updates.closed() => return Ok(()),
                 _ = poll.tick(), if needs_polls => {
                     self.check_call_is_running()?;
                     self.send_queued_jobs().await?;
+                    if let Some(drafts) = &mut self.drafts {
+                        let discards = Box::pin(drafts.hide()).await?;
+                        self.send_all(discards).await?;
+                    }
                     continue;
                 }
-                () = &mut out_of_date => {
-                    return Err(Failure::Unavailable(format!(
-                        "this node is not ready and may miss changes; hint: watch on another node with after_position={}",
-                        self.position
-                    )));
-                }
+                () = &mut out_of_date => return Err(self.not_ready_error()),
                 change = subscription.changes.recv() => change,
+                Some(()) = OptionFuture::from(self.drafts.as_mut().map(|it| it.until_due())) => {
+                    Box::pin(self.send_drafts()).await?;
+                    continue;
+                }
             };
             match change {
                 Ok(change) => self.process(&change).await?,
@@ -219,6 +251,54 @@ impl Watch {
         Ok(())
     }
 
+    /// Follows the attempts that are running now.
+    async fn start_drafts(&mut self, mut drafts: Box<DraftWatch>) -> Result<(), Failure> {
+        let session_id = self.session_id.clone();
+        let read = self
+            .node
+            .replica
+            .read_view(move |state, rows| Start::read(state, rows, &session_id));
+        let start = read.await?;
+        self.catch_up(start.position).await?;
+        start
+            .running
+            .iter()
+            .try_for_each(|job| drafts.follow(job))?;
+        for change in &start.recent {
+            if let Change::Variable(variable) = change
+                && let Some(update) = self.update(variable).await?
+            {
+                drafts.note_saved(&update);
+            }
+        }
+        self.drafts = Some(drafts);
+        Ok(())
+    }
+
+    /// Sends what steps have emitted. Items bypass the log, so they can overtake a saved part, a new access rule or an
+    /// erasure. The watch therefore first passes all that was committed before them.
+    async fn send_drafts(&mut self) -> Result<(), Failure> {
+        let replica = &self.node.replica;
+        let timeout = Duration::from_millis(replica.settings.limits.request_timeout_ms);
+        if replica.catch_up(Instant::now() + timeout).await.is_err() {
+            return Err(self.not_ready_error());
+        }
+        let end = replica.state.head().position;
+        self.catch_up(end).await?;
+        if let Some(drafts) = &mut self.drafts {
+            let updates = drafts.flush().await?;
+            self.send_all(updates).await?;
+        }
+        Ok(())
+    }
+
+    fn not_ready_error(&self) -> Failure {
+        Failure::Unavailable(format!(
+            "this node is not ready and may miss changes; hint: watch on another node with after_position={}",
+            self.position
+        ))
+    }
+
     /// Sends the queued jobs whose state or reason has changed without an event.
     async fn send_queued_jobs(&mut self) -> Result<(), Failure> {
         if let Some(jobs) = &self.jobs {
@@ -239,6 +319,14 @@ impl Watch {
     }
 
     async fn send_job_change(&mut self, position: u64, change: &JobChange) -> Result<(), Failure> {
+        match (&mut self.drafts, change) {
+            (Some(drafts), JobChange::Started(call_id)) => drafts.begin(call_id)?,
+            (Some(drafts), JobChange::Stopped(call_id)) => {
+                let discards = drafts.end(call_id);
+                self.send_all(discards).await?;
+            }
+            _ => {}
+        }
         let Some(jobs) = &mut self.jobs else {
             return Ok(());
         };
@@ -289,10 +377,10 @@ impl Watch {
                 Ok(())
             }
             Change::Variable(variable) => {
-                let is_named = |name| self.filter.contains(name);
-                if (self.filter.is_empty() || is_named(&variable.name) || is_named(&variable.id))
-                    && let Some(update) = self.update(variable).await?
-                {
+                if let Some(update) = self.update(variable).await? {
+                    if let Some(drafts) = &mut self.drafts {
+                        drafts.note_saved(&update);
+                    }
                     self.send(update, None).await?;
                 }
                 self.position = change.position();
@@ -301,8 +389,12 @@ impl Watch {
         }
     }
 
-    /// Returns `None` if the caller may not watch the variable.
-    async fn update(&self, change: &VariableChange) -> Result<Option<VariableUpdate>, Failure> {
+    /// Returns `None` if the caller doesn't watch the variable, or may not.
+    async fn update(&mut self, change: &VariableChange) -> Result<Option<VariableUpdate>, Failure> {
+        let is_named = |name| self.filter.contains(name);
+        if !(self.filter.is_empty() || is_named(&change.name) || is_named(&change.id)) {
+            return Ok(None);
+        }
         let rules = change.rules.each_ref().map(String::as_str);
         let (view, session_id) = (&self.view, &self.session_id);
         let Ok(readable) = view.watchable_under(session_id, &change.name, &rules) else {
@@ -332,7 +424,14 @@ impl Watch {
         ))
     }
 
-    async fn send(&self, update: VariableUpdate, job: Option<Job>) -> Result<(), Failure> {
+    async fn send_all(&mut self, updates: Vec<VariableUpdate>) -> Result<(), Failure> {
+        for update in updates {
+            self.send(update, None).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, update: VariableUpdate, job: Option<Job>) -> Result<(), Failure> {
         self.check_call_is_running()?;
         let (update, job) = (Some(update), job.map(Box::new));
         let sent = self.updates.send(Ok(WatchUpdate { update, job })).await;

@@ -35,7 +35,7 @@ pub(super) struct WatchedJobs {
 }
 
 pub(super) struct JobWatch {
-    scope: Scope,
+    scope: Arc<Scope>,
     watched: WatchedJobs,
 }
 
@@ -92,9 +92,7 @@ pub(super) fn start(
 }
 
 impl JobWatch {
-    pub(super) fn new(mut scope: Scope, watched: WatchedJobs) -> Self {
-        // The watch has a separate permit, so it no longer counts as a request in flight.
-        scope.context.permit = None;
+    pub(super) fn new(scope: Arc<Scope>, watched: WatchedJobs) -> Self {
         Self { scope, watched }
     }
 
@@ -114,7 +112,9 @@ impl JobWatch {
             let row = match rows.job(&event.session_id, event.payload.job().unwrap_or_default())? {
                 Some(row) if row.last_event == position => row,
                 // If the job has changed since, the update for that change has the questions.
-                Some(row) if is_question && row.last_event < position && row.state().is_open() => row,
+                Some(row) if is_question && row.last_event < position && row.state().is_open() => {
+                    row
+                }
                 _ => match row_after_event(state, &event)? {
                     Some(row) => Arc::new(row),
                     None => return Ok(None),
@@ -173,7 +173,7 @@ impl JobWatch {
         (row, mut job): JobEntry,
         position: u64,
     ) -> Result<Job, Failure> {
-        let (Scope { node, context }, watched) = (&self.scope, &mut self.watched);
+        let (Scope { node, context }, watched) = (&*self.scope, &mut self.watched);
         let jobs = std::slice::from_mut(&mut job);
         node.catalog.explain_ready_jobs(jobs).await?;
         watched.queued.remove(&row.submitted);

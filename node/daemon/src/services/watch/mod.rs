@@ -1,7 +1,8 @@
-//! Watches on variables and [`jobs`]. Each watch ([`follow`]) first catches up from the event log, and then receives
+//! Watches on variables, [`jobs`] and [`drafts`]. Each watch ([`follow`]) first catches up from the event log, and then receives
 //! new changes from the [`hub`], which reads each event once for all watches.
 
 mod change;
+mod drafts;
 mod follow;
 mod hub;
 mod jobs;

@@ -13,7 +13,10 @@ use crate::replica::events::event_at;
 const CLIENT_INDEX_LEAD_MAX: u64 = 10_000_000;
 
 /// The position after which a resumed watch continues.
-pub(super) fn resume_position(state: &StateStore, request: &WatchVariablesRequest) -> Result<u64, Failure> {
+pub(super) fn resume_position(
+    state: &StateStore,
+    request: &WatchVariablesRequest,
+) -> Result<u64, Failure> {
     let end = state.head().position;
     // After a restore, the same position may belong to a different event.
     let known_index = match request.after_position {

@@ -55,14 +55,14 @@ impl InitialValue {
 }
 
 /// Returns a new watch's initial values, and the position after which it sends changes. The caller must be allowed to
-/// watch every variable in `filter`. Those variables must also exist, unless `with_jobs` is set, since a job may still
-/// create them.
+/// watch every variable in `filter`. Those variables must also exist, unless `allows_missing` is set, for watches
+/// whose jobs may still create them.
 pub(super) fn start(
     state: &StateView<'_>,
     session_id: &str,
     filter: &BTreeSet<String>,
     with_values: bool,
-    with_jobs: bool,
+    allows_missing: bool,
     view: &ViewContext,
 ) -> Result<(Vec<InitialValue>, u64), Failure> {
     let (position, _) = state.chain_head()?;
@@ -84,7 +84,7 @@ pub(super) fn start(
     let mut names = BTreeSet::new();
     for identifier in filter {
         let row = match readable::find(state, session_id, identifier) {
-            Err(Failure::Rejected(it)) if with_jobs && it.kind == RejectionKind::NotFound => {
+            Err(Failure::Rejected(it)) if allows_missing && it.kind == RejectionKind::NotFound => {
                 continue;
             }
             row => row?,

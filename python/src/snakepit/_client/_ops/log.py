@@ -178,9 +178,10 @@ class LogState:
         limit = min(self._query.limit or limit, limit)
         return LogState(replace(self._query, follow=False, limit=limit))
 
-    def stream_opened(self, index: int) -> None:  # noqa: ARG002
-        """Called when a node accepts the request."""
+    def stream_opened(self, index: int) -> tuple[()]:  # noqa: ARG002
+        """Called when a node accepts the request; see `WatchState`."""
         self._opened_at = time.monotonic()
+        return ()
 
     def missing_items(self, message: cluster.StoredEvent) -> None:
         """Events are always complete; see `WatchState`."""

@@ -8,7 +8,7 @@ change, the missing initial values are read from the variables' history, as they
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -82,14 +82,18 @@ class WatchState:
         )
         return self._scope.call(self._method, request, lambda message: message)
 
-    def stream_opened(self, index: int) -> None:
-        """Called when a node accepts the watch. `index` is the log index at which it begins, 0 if unknown."""
+    def stream_opened(self, index: int) -> Sequence[Update]:
+        """Called when a node accepts the watch. Returns the updates that come before those of its stream.
+
+        `index` is the log index at which it begins, 0 if unknown.
+        """
         self._opened_at = self._clock()
         if index:
             if not self._needs_archive:
                 self._reset_failures()
             self._index = self._index or index
             self._known_index = max(self._known_index, index)
+        return ()
 
     def missing_items(self, message: Any) -> Steps[pb.Variable] | None:
         """The steps that must run before `accept`, if the update lacks the items of a long list."""
@@ -193,13 +197,19 @@ class JobsWatchState(WatchState):
         """See `WatchState.missing_items`."""
         return super().missing_items(message.update)
 
-    def accept(self, message: Any) -> list[Update]:
+    def accept(self, message: Any) -> Update | list[Update]:
         """The updates to pass on."""
         self._reset_failures()
+        return self._hold(self._decode(message))
+
+    def _decode(self, message: Any) -> Update:
         update = decode_update(message.update, self._scope.codec)
-        if message.HasField("job"):
-            job = jobs.status_of(message.job)
-            update = replace(update, name=job.name, id=job.id, job=job)
+        if not message.HasField("job"):
+            return update
+        job = jobs.status_of(message.job)
+        return replace(update, name=job.name, id=job.id, job=job)
+
+    def _hold(self, update: Update) -> list[Update]:
         self._held.append(update)
         if not update.position:
             return []

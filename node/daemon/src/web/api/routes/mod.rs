@@ -74,7 +74,7 @@ pub(super) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
     Route::new(("POST", "/v1/rollback", "roll_back"), bridge("RollbackVariable"), &[IDEMPOTENCY_KEY_HEADER, IF_MATCH],
         versions::roll_back, "Roll back a variable by writing an earlier value as a new version."),
     Route::new(("GET", "/v1/watch", "watch"), bridge("WatchVariables"), &[LAST_EVENT_ID],
-        versions::watch, "Watch variables, and optionally jobs, for changes."),
+        versions::watch, "Watch variables, and optionally jobs and drafts, for changes."),
     Route::new(("GET", "/v1/tools", "list_tools"), cluster("ListTools", true), &[],
         tools::list, "List the tools on all nodes."),
     Route::new(("POST", CALL, "call"), bridge("ExecuteTool"), &[IDEMPOTENCY_KEY_HEADER],

@@ -5,6 +5,7 @@ use std::num::NonZeroI32;
 use futures_util::stream::{self, StreamExt as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use snakepit_proto::bridge::{
     self, ChangeCause, GetVariableHistoryRequest, RollbackVariableRequest, WatchVariablesRequest,
 };
@@ -181,7 +182,7 @@ pub(super) async fn roll_back(
 #[serde(deny_unknown_fields)]
 pub(super) struct WatchQuery {
     session: String,
-    /// Watch only these variables, which must exist unless `jobs` is set.
+    /// Watch only these variables, which must exist unless `jobs` or `drafts` is set.
     #[serde(default)]
     name: Vec<String>,
     /// Send the current values first.
@@ -190,6 +191,9 @@ pub(super) struct WatchQuery {
     /// Also watch the session's jobs. Each change is an event named `job`, whose data is a Job with its arguments.
     #[serde(default)]
     jobs: bool,
+    /// Also send what running steps emit to the watched lists. An event named `draft` has the list's `name`, the part's `id` and `step`, more `text`, and perhaps new `data`. An event named `discard` withdraws the draft with its `id`, and a list item with that `id` replaces it. Drop all drafts at the `ready` event.
+    #[serde(default)]
+    drafts: bool,
     /// Alternative to the `Last-Event-ID` header.
     last_event_id: Option<String>,
     /// For a browser's `EventSource`: report temporary errors as a `problem` event with status 200, so that it reconnects.
@@ -209,6 +213,49 @@ pub(super) struct Update {
     author: Option<Author>,
 }
 
+/// The data of a `draft` event.
+#[derive(Serialize)]
+struct Draft {
+    name: String,
+    id: String,
+    step: String,
+    text: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<Value>,
+}
+
+/// Drafts have no position, so their events have no id.
+fn draft_event(kind: &str, draft: bridge::Draft) -> Result<Event<Update>> {
+    let bridge::Draft {
+        name,
+        id,
+        step,
+        text,
+        data,
+    } = draft;
+    if kind == "discard" {
+        return Ok(Event::named(
+            "discard",
+            None,
+            &json!({"name": name, "id": id}),
+        ));
+    }
+    let data = data
+        .map(|data| Value::from_stored(Some(&data), &[]))
+        .transpose()?;
+    Ok(Event::named(
+        "draft",
+        None,
+        &Draft {
+            name,
+            id,
+            step,
+            text,
+            data,
+        },
+    ))
+}
+
 /// Converts a watch update into an event, whose id consists of a position and a log index. When a client resumes, the
 /// index lets a restored cluster notice that the client has seen changes that were undone.
 fn event(
@@ -217,6 +264,9 @@ fn event(
     etags: EtagCodec,
 ) -> Result<Event<Update>> {
     let update = update.unwrap_or_default();
+    if let Some(draft) = update.draft {
+        return draft_event(&update.update_type, *draft);
+    }
     let id = non_default(update.position)
         .map(|position| format!("{position}.{}", index.max(update.raft_index)));
     if let Some(job) = job {
@@ -244,6 +294,7 @@ pub(super) async fn watch(mut caller: Caller, query: WatchQuery, (): ()) -> Resu
         known_index,
         after_index: 0,
         list_changes: true,
+        drafts: query.drafts,
     };
     let jobs = query.jobs;
     let start = |scope, request| async move {

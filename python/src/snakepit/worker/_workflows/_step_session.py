@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import contextlib
+import dataclasses
+from collections.abc import Container, Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from snakepit._client._draft import Draft
-from snakepit._client._ops import batches, lists, variables
+from snakepit._client._ops import batches, commits, lists, variables
 from snakepit._client._scope import Call, Scope, Steps
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
@@ -15,22 +17,33 @@ from snakepit._tools._durable import mark_final
 from snakepit._transport._methods import Method
 from snakepit._values import _encoding
 from snakepit._values._codec import type_name
-from snakepit.errors import Invalid, Refused
+from snakepit.errors import Invalid, NotFound, Refused
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._jobs._hazards import warn_of_loss
-from snakepit.worker._workflows import _writes
+from snakepit.worker._workflows import _outcomes, _writes
 from snakepit.worker._workflows._journal import ClusterJournal
-from snakepit.worker._workflows._model import StepCall
+from snakepit.worker._workflows._model import Changes, Outcome, StepCall
+from snakepit.worker._workflows._parts import DraftSender, Parts
 
 _MISSING: Final = object()
+_PART_ID_CHARS: Final = 16
+_ABOUT_A_JOB: Final = (sessions.GetJobRequest, sessions.StopJobRequest)
 
 
 class StepSession:
     """One try of a step. Requests that aren't about variables or submits take effect at once."""
 
     def __init__(
-        self, invocation: Invocation, journal: ClusterJournal, step: StepCall, answers: Mapping[str, bool]
+        self,
+        invocation: Invocation,
+        journal: ClusterJournal,
+        step: StepCall,
+        answers: Mapping[str, bool],
+        sender: DraftSender,
     ) -> None:
+        self._sender = sender
+        self._parts: Parts | None = None
+        self._is_interrupted = False
         self._answers = answers
         self._journal = journal
         self._name = step.name
@@ -68,7 +81,7 @@ class StepSession:
         # Nodes before 0.7.0 don't tell a running workflow.
         if request is None or not self._journal.settings.HasField("is_stopped"):
             return self._journal.is_stopped()
-        request.cuts += request.is_set
+        request.note_cut()
         return request.is_set
 
     def warn_of_uncommitted_changes(self) -> None:
@@ -79,17 +92,82 @@ class StepSession:
             "committed by other work; hint: commit or roll back in the step that makes them",
         )
 
-    def close(self) -> sessions.CommitRequest | None:
-        """End the try, and return its changes."""
+    def has_submitted(self, job_id: str) -> bool:
+        """Whether this try has submitted a job, which exists only once the step has returned."""
+        return any(job_id == f"{submit.name}@{self._scope.session_id}" for submit in self._submits)
+
+    def emit(self, session_id: str, name: str, value: object) -> None:
+        """Add to this try's part of a list."""
+        if session_id != self._invocation.call.session_id:
+            raise Refused("a step can emit only to its job's session", hint="use append for other sessions")
+        with self._sender.lock:
+            # This precedes the check, so that `with_parts` can't miss a part that another thread begins.
+            self._parts = self._parts or Parts(self._sender, self._name, self._part_id)
+            self._check_open()
+            self._parts.add(name, value)
+
+    def _part_id(self, name: str) -> str:
+        return self._journal.derive(f"{self._key}>{name}")[:_PART_ID_CHARS]
+
+    def interrupt(self) -> None:
+        """Save this try's parts as interrupted, even if the step returns."""
+        self._is_interrupted |= not self._is_closed
+
+    def discard_parts(self) -> None:
+        """Drop what this try has emitted so far, even if the step returns."""
+        with self._sender.lock:
+            if self._parts is not None and not self._is_closed:
+                self._parts.discard()
+
+    def close(self) -> None:
+        """End the try. It can no longer write or emit."""
         self._is_closed = True
-        if not self._drafts and not self._submits:
+
+    def changes(self) -> Changes | None:
+        """The writes and submits of a closed try, without its parts."""
+        return self._as_changes(self._drafts, self._deleted, self._submits)
+
+    def with_parts(self, outcome: Outcome) -> Outcome:
+        """The outcome of a closed try, whose changes also save its parts. A failure discards them."""
+        if (parts := self._parts) is None:
+            return outcome
+        is_interrupted = self._is_interrupted or outcome.status == "cancelled"
+        items = parts.items(is_interrupted=is_interrupted)
+        if not items or outcome.status not in ("ok", "cancelled"):
+            parts.discard()
+            return outcome
+        try:
+            changes = self._changes_with(items, keeps_writes=outcome.status == "ok")
+        except Invalid as error:
+            # The step has made the variable something other than a list.
+            parts.discard()
+            return outcome if is_interrupted else _outcomes.failure(error)
+        without_parts = outcome if is_interrupted else None
+        return dataclasses.replace(outcome, changes=changes, drafts=parts, without_parts=without_parts)
+
+    def _changes_with(self, items: Mapping[str, object], *, keeps_writes: bool) -> Changes | None:
+        drafts = dict(self._drafts) if keeps_writes else {}
+        for name, item in items.items():
+            draft = Draft(self._scope)
+            if name in drafts:
+                draft.apply((name, drafts[name].pending(name)))
+            draft.extend(name, [item])
+            drafts[name] = draft
+        if keeps_writes:
+            return self._as_changes(drafts, self._deleted, self._submits)
+        return self._as_changes(drafts, (), [])
+
+    def _as_changes(
+        self, drafts: Mapping[str, Draft], deleted: Container[str], submits: list[sessions.Submit]
+    ) -> Changes | None:
+        if not drafts and not submits:
             return None
-        request = sessions.CommitRequest(session_id=self._scope.session_id, submits=self._submits)
-        for name, draft in self._drafts.items():
-            if name in self._deleted:
+        request = sessions.CommitRequest(session_id=self._scope.session_id, submits=submits)
+        for name, draft in drafts.items():
+            if name in deleted:
                 request.changes.add(name=name, delete=True)
             request.changes.extend((draft.request() or sessions.CommitRequest()).changes)
-        return request
+        return Changes(request)
 
     def handle(self, method: Method[Any, Any], request: Any) -> Steps[Any]:
         """The requests that stand for one request of the step."""
@@ -99,7 +177,15 @@ class StepSession:
         name = getattr(request, "variable_identifier", None)
         if name in self._drafts:
             return (yield from self._read_changed(request, name))
-        response = yield Call(method, request, lambda response: response)
+        try:
+            response = yield Call(method, request, lambda response: response)
+        except NotFound:
+            if isinstance(request, _ABOUT_A_JOB) and self.has_submitted(
+                f"{request.name}@{request.session_id}"
+            ):
+                problem = f"the job {request.name} doesn't exist yet, because its step hasn't returned"
+                raise mark_final(NotFound(problem, hint="use it in the workflow's function")) from None
+            raise
         if isinstance(request, pb.BatchGetVariablesRequest):
             for name, variable in (yield from self._changed(request.variable_identifiers)).items():
                 response.variables.pop(name, None)
@@ -118,6 +204,16 @@ class StepSession:
         return response
 
     def _read_changed(self, request: Any, name: str) -> Steps[Any]:
+        is_tail = isinstance(request, sessions.ReadListRequest) and request.newest_first and request.limit
+        if is_tail and name not in self._replaced and (added := self._drafts[name].pending(name).items):
+            length = yield from self._length(name)
+            count = min(length, request.limit)
+            stored = yield from commits.last(self._scope, name, count - len(added))
+            newest = [*map(_encoding.encode_item, stored), *added][::-1][:count]
+            # Another writer may have shortened the list between the two reads.
+            return sessions.ReadListResponse(
+                items=newest, length=length if len(newest) == count else len(newest)
+            )
         variable = (yield from self._changed([name]))[name]
         if not isinstance(request, pb.GetVariableRequest | sessions.ReadListRequest):
             raise _refusal(f"the step has changed the variable {name}, but that isn't committed yet")
@@ -194,9 +290,20 @@ class StepSession:
         elif kind != "delete":
             keep_last = change.trimmed_list.keep_last if kind == "trimmed_list" else None
             draft.extend(name, lists.decode(_list_change(change).items[:]), keep_last)
-            items = yield from self._value(name)
-            return sessions.Changed(length=0 if items is _MISSING else len(items))
+            return sessions.Changed(length=(yield from self._length(name)))
         return sessions.Changed()
+
+    def _length(self, name: str) -> Steps[int]:
+        """The length of a list that the step has extended. The stored items aren't read."""
+        if name not in self._replaced:
+            # If the variable is no list, reading its value gives the error.
+            with contextlib.suppress(Invalid):
+                stored = yield from lists.length(self._scope, name)
+                pending = self._drafts[name].pending(name)
+                length = stored + len(pending.items)
+                return length if pending.keep is None else min(length, pending.keep)
+        items = yield from self._value(name)
+        return 0 if items is _MISSING else len(items)
 
     def _check_open(self) -> None:
         if self._is_closed:

@@ -58,8 +58,7 @@ def test_text_grows_data_is_replaced_and_each_variable_has_its_own_part(start):
         {"id": chat, "n": 3, "data": {"done": 1}},
         {"id": thoughts, "n": 0, "data": b"\0", "variable": "thoughts", "step": "answer"},
     ]
-    version = start.session.variable("chat").version
-    assert items[5:] == [{"id": it, "saved": 0, "version": version} for it in (chat, thoughts)]
+    assert items[5:] == [{"id": it, "saved": True} for it in (chat, thoughts)]
 
 
 @pytest.mark.parametrize(

@@ -105,8 +105,8 @@ class Changes(NamedTuple):
 class Drafts(Protocol):
     """What readers have seen of the parts that a try has emitted."""
 
-    def confirm(self, changed: Mapping[str, pb.Changed]) -> None:
-        """Tell readers that the parts were saved by the commit with this response."""
+    def confirm(self) -> None:
+        """Tell readers that the parts were saved."""
         ...
 
     def discard(self) -> None:

@@ -4,16 +4,15 @@ A draft travels as items of the job. Each is a JSON object with the part's `id`,
 
 - `n`, which counts the try's items, and `text` or `data`. The first also has `variable` and `step`.
 - `discard`, if the try has ended without saving the part.
-- `saved`, with the `version` of the list that has the part. Its own value is 0, for an unknown log index.
+- `saved`, once the list has the part.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Final
 
-from snakepit._proto.session_v1_pb2 import Changed
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
 from snakepit.worker._calls._invocation import Invocation
@@ -100,11 +99,11 @@ class Parts:
                 for name, part in self._parts.items()
             }
 
-    def confirm(self, changed: Mapping[str, Changed]) -> None:
-        """Tell readers that the parts were saved by the commit with this response."""
+    def confirm(self) -> None:
+        """Tell readers that the parts were saved."""
         with self._sender.lock:
-            for name, part in self._parts.items():
-                self._sender.send(part.id, b'"saved":0,"version":%d' % changed[name].version)
+            for part in self._parts.values():
+                self._sender.send(part.id, b'"saved":true')
 
     def discard(self) -> None:
         """Drop the parts, and withdraw their drafts."""

@@ -321,8 +321,8 @@ class Recorder:
             if rejected.outcome is None:
                 raise
             return self._record(Entry("end", outcome=rejected.outcome), operation)
-        if outcome.drafts is not None and end.outcome is not None and end.outcome.value is not None:
-            outcome.drafts.confirm(end.outcome.value.changed)
+        if outcome.drafts is not None:
+            outcome.drafts.confirm()
         return end
 
     def _record(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from snakepit import (
+    AsyncSession,
     AsyncTransaction,
     Session,
     Transaction,
@@ -30,6 +31,22 @@ async def answer(session: AsyncTransaction, text: str, op: str) -> AsyncIterator
         reply += token
         yield token
     session.extend("chat", [question, message("assistant", reply)])
+
+
+@step
+async def emit_answer(session: AsyncSession, text: str, op: str) -> None:
+    """Read 20 messages, add the question, and stream the answer, which becomes the second message."""
+    question = message("user", text)
+    history = await session.last("chat", 20)
+    async for token in until_stopped(model([*history, question], op)):
+        session.emit("chat", token)
+    await session.append("chat", question)
+
+
+@workflow(serial=True, retries=3, timeout_s=120, rate="100000/s")
+async def workflow_answer(session: AsyncSession, text: str, op: str) -> None:
+    """The same turn as `answer`."""
+    await emit_answer(session, text, op)
 
 
 @tool

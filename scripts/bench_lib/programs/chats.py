@@ -9,18 +9,23 @@ import os
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 from bench_lib.programs import steps
-from bench_lib.programs.driver import SteadyWindow, Window
+from bench_lib.programs.driver import SteadyWindow, Window, quantile_us
 
 MODEL_S = 0.2
 TOKENS = 50
 MESSAGE_CHARS = 500
+# The operations that stream from a workflow, through drafts.
+DRAFT_OPS = ("drafts", "idle-drafts")
+# These pause before each turn, so that the previous one has ended on every node.
+IDLE_OPS = ("idle-stream", "idle-drafts")
+IDLE_S = 0.05
 # The number of messages with which the sessions of an operation begin.
-HISTORIES = {"stream": 20, "agent": 40}
+HISTORIES = dict.fromkeys(("stream", "drafts", *IDLE_OPS), 20) | {"agent": 40}
 # The time for each token, for the operations that stream.
-TOKEN_S = {"stream": MODEL_S / TOKENS, "agent": MODEL_S / TOKENS, "paced": 0.02}
+TOKEN_S = dict.fromkeys(HISTORIES, MODEL_S / TOKENS) | {"paced": 0.02}
 # The operations that run a job of durable steps, without a session.
 STEP_OPS = ("workflow", "async", "durable")
 STEPS = 10
@@ -71,6 +76,11 @@ class Chats:
         self.appends = op in TOKEN_S
         # An agent also stores its tool call and the result.
         self.turn_messages = 4 if op == "agent" else 2
+        # How long each turn of `IDLE_OPS` has waited for its first token.
+        self.first_tokens_s: list[float] = []
+
+    async def close(self) -> None:
+        """Release what the turns of a measurement have opened."""
 
     async def create(self, session: str) -> None:
         """Create an empty session."""
@@ -104,12 +114,16 @@ class Chats:
             if op in STEP_OPS and result != chain(digest, text):
                 raise ValueError("the job's result differs from that of its steps")
             return time.perf_counter()
-        first, tokens = 0.0, []
+        if op in IDLE_OPS:
+            await asyncio.sleep(IDLE_S)
+        started, first, tokens = time.perf_counter(), 0.0, []
         async for token in self.tokens(session, text):
             first = first or time.perf_counter()
             tokens.append(token)
         if "".join(tokens) != text[::-1]:
             raise ValueError("the stream differs from the answer of the model")
+        if op in IDLE_OPS:
+            self.first_tokens_s.append(first - started)
         return first
 
 
@@ -138,4 +152,9 @@ class Runner(steps.Runner):
     async def measure(self, clients: int, window: Window) -> dict[str, Any]:
         """Run the prepared load. Jobs of steps have no session, so only their results are checked."""
         load = steps.Load(self.load.service, ["none"], [0]) if window.op in STEP_OPS else self.load
-        return await load.run(clients, SteadyWindow(window))
+        client = cast("Chats", load.service)
+        try:
+            result = await load.run(clients, SteadyWindow(window))
+        finally:
+            await client.close()
+        return result | {"first_token_us": quantile_us(sorted(client.first_tokens_s), 0.5)}

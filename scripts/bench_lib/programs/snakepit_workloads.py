@@ -9,13 +9,15 @@ import uuid
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any
 
-from snakepit import AsyncClient, AsyncJob
+from snakepit import AsyncClient, AsyncJob, AsyncWatch
 
 from bench_lib.programs import chats, driver, jobs, steps
 
 # Waiting jobs are spread over this number of sessions, and submitted in transactions of this size.
 SESSIONS, BATCH = 4, 1000
 DAY_S = 86_400
+# A watch would wait forever for a turn that has failed.
+TURN_TIMEOUT_S = 120
 
 
 class Steps:
@@ -113,6 +115,37 @@ class Chats(chats.Chats):
         return self.client.stream("answer", session, text=text, op=self.op)
 
 
+class DraftChats(Chats):
+    """Runs each turn as a workflow. Like a page, each chat keeps one watch open."""
+
+    def __init__(self, client: AsyncClient, op: str) -> None:
+        super().__init__(client, op)
+        self.watches: dict[str, AsyncWatch] = {}
+
+    async def close(self) -> None:
+        """Close the watches, which would slow the next measurement down."""
+        for watch in self.watches.values():
+            await watch.aclose()
+
+    async def tokens(self, session: str, text: str) -> AsyncIterator[str]:
+        """Submit a turn, and follow its draft until the list has the answer."""
+        chat = self.client.session(session)
+        if session not in self.watches:
+            self.watches[session] = await chat.watch("chat", initial=False, drafts=True).__aenter__()
+        await chat.submit("workflow_answer", text=text, op=self.op)
+        shown = 0
+        async with asyncio.timeout(TURN_TIMEOUT_S):
+            async for update in self.watches[session]:
+                if update.kind == "draft":
+                    shown += len(update.value["text"])
+                    yield update.value["text"]
+                elif update.appended and shown:
+                    yield update.appended[-1]["text"][shown:]
+                    return
+                else:
+                    raise ValueError(f"the turn has no draft, but an update of the kind {update.kind}")
+
+
 class AgentChats(Chats):
     """Calls the tools in `agent_tools`."""
 
@@ -136,7 +169,8 @@ async def main(workload: str, endpoints: str) -> None:
             queue = Jobs(client)
             await driver.serve_async(queue.measure, out, add_waiting=queue.add_waiting)
         elif workload == "chats":
-            await chats.Runner(lambda op: (AgentChats if op == "agent" else Chats)(client, op)).serve(out)
+            kinds = {"agent": AgentChats, **dict.fromkeys(chats.DRAFT_OPS, DraftChats)}
+            await chats.Runner(lambda op: kinds.get(op, Chats)(client, op)).serve(out)
         else:
             await steps.Runner(lambda _: Steps(client)).serve(out)
 

@@ -25,7 +25,7 @@ from snakepit._local import _ports
 from bench_lib import outage
 from bench_lib.cells import Cell
 from bench_lib.host import machine, processes
-from bench_lib.programs.chats import MESSAGE_CHARS, STEP_BYTES, TOKEN_S
+from bench_lib.programs.chats import IDLE_OPS, MESSAGE_CHARS, STEP_BYTES, TOKEN_S
 from bench_lib.singles import add_project
 from bench_lib.systems import postgres, snakepit
 from bench_lib.systems.asgi import WebLoad
@@ -51,7 +51,7 @@ PACKAGES = {
     ),
 }
 RIVALS = ("postgres", "restate", "langgraph", "dbos", "etcd")
-ROWS = ("stream", "stream-http", "steps", "async-steps", "durable", "agent", "tools", "failover")
+ROWS = ("stream", "stream-http", "drafts", "steps", "async-steps", "durable", "agent", "tools", "failover")
 # The number of streamed chats at which each system is fastest on two cores.
 CHATS = {"snakepit": 500, "postgres": 500, "restate": 500, "langgraph": 250, "dbos": 31}
 HEADER = "Workload | Snakepit | Entries; requests | Compared with | Its result | Ratio"
@@ -83,9 +83,14 @@ def workloads(flags: argparse.Namespace) -> Iterator[list[Comparison]]:
         return [side for side in sides if side.system in flags.against]
 
     services = selected(*(chats(name, count) for name, count in flags.chats.items()))
+    count = flags.chats["snakepit"]
+    turn, dbos = chats("snakepit", count), [side for side in services if side.system == "dbos"]
+    idle_turn, idle_drafts = chats("snakepit", 1, "idle-stream"), chats("snakepit", 1, "idle-drafts")
     streams = [
-        Comparison("stream", "Streamed chat", chats("snakepit", flags.chats["snakepit"]), services),
-        Comparison("stream-http", "The same through HTTP", chats("web", flags.chats["snakepit"]), services),
+        Comparison("stream", "Streamed chat", turn, services),
+        Comparison("stream-http", "The same through HTTP", chats("web", count), services),
+        Comparison("drafts", "The same as a workflow", chats("snakepit", count, "drafts"), [turn, *dbos]),
+        Comparison("drafts", "Its first token, when idle", idle_drafts, [idle_turn]),
     ]
     steps = []
     for callers in flags.callers:
@@ -210,13 +215,24 @@ def lines_of(plan: Comparison, runs: Mapping[Side, Series]) -> list[list[str]]:
     def figures(side: Side) -> str:
         if not (series := runs[side]):
             return "failed"
+        if side.cell.op in IDLE_OPS:
+            return f"{series.median('first_token_us') / 1000:,.1f} ms"
         return f"{series.rate:,.1f}/s, {series.latency_ms():,.1f} ms, {side.cell.clients} at once"
 
     def rates(side: Side) -> dict[int, float]:
         return {run["round"]: run["result"]["operations_per_s"] for run in runs[side]}
 
+    def versus(side: Side) -> str:
+        if side.cell.op not in IDLE_OPS:
+            return paired(rates(plan.ours), rates(side))
+        later_us = runs[plan.ours].median("first_token_us") - runs[side].median("first_token_us")
+        return f"{later_us / 1000:+.1f} ms" if runs[plan.ours] and runs[side] else "-"
+
     counts = "; ".join(f"{runs[plan.ours].median('counts', name):.2f}" for name in ("entries", "requests"))
-    theirs = [[side.system, figures(side), paired(rates(plan.ours), rates(side))] for side in plan.theirs]
+    theirs = [
+        ["our chat turn" if side.system == "snakepit" else side.system, figures(side), versus(side)]
+        for side in plan.theirs
+    ]
     return [[plan.title, figures(plan.ours), counts, *other] for other in theirs or [["-"] * 3]]
 
 
@@ -266,7 +282,7 @@ def read_flags(parser: argparse.ArgumentParser, words: Sequence[str] | None = No
 
     add_project(parser)
     add = parser.add_argument
-    rows = "stream,steps,async-steps,failover"
+    rows = "stream,drafts,steps,async-steps,failover"
     add("--rows", type=names, default=rows, help=f"of {','.join(ROWS)} (%(default)s)")
     add("--against", type=names, default=",".join(RIVALS), help="other systems, or none (%(default)s)")
     add("--rounds", type=int, default=3, help="measurements of each side (3)")

@@ -75,6 +75,7 @@ nav:
           - Build an agent: docs/guides/agents.md
           - Agent frameworks: docs/guides/frameworks.md
           - Example agent: python/examples/agent/README.md
+          - Example agent as a workflow: python/examples/workflow_agent/README.md
           - Example chat: python/examples/chat/README.md
       - Clients:
           - Call from other languages: docs/guides/languages.md

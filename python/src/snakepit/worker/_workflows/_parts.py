@@ -113,7 +113,7 @@ class Parts:
             self._parts = {}
             self._text_bytes = 0
 
-    def _new_part(self, name: str) -> _Part:
+    def _new_part(self, name: object) -> _Part:
         if not isinstance(name, str) or not 0 < len(name.encode(errors="replace")) <= _NAME_BYTES_MAX:
             raise Invalid(f"emit needs the name of a variable, as a string of 1 to {_NAME_BYTES_MAX} bytes")
         if len(self._parts) == PARTS_MAX:

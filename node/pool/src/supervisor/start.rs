@@ -211,6 +211,12 @@ impl Shared {
         };
         result.map_err(|error| match error.downcast::<Problem>() {
             Ok(problem) => problem,
+            Err(_) if !settings.cwd.is_empty() && !Path::new(&settings.cwd).is_dir() => {
+                let hint = "create it on this node, or change that setting";
+                let cwd = &settings.cwd;
+                let reason = format!("the pool's cwd {cwd} is not a directory; hint: {hint}");
+                Problem::new(reason, String::new(), true)
+            }
             Err(error) => {
                 let python = settings.interpreter();
                 let hint =

@@ -189,6 +189,14 @@ async fn a_missing_interpreter_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_missing_working_directory_is_reported() {
+    let node = TestNode::start(|settings| settings.cwd = "/no/such/folder".into());
+    let problem = wait_for("the problem", || node.pools.readiness().remove(0).problem).await;
+    assert!(problem.contains("cwd /no/such/folder"), "{problem}");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unknown_worker_is_refused() {
     use snakepit_proto::worker::{FromWorker, Hello, ToWorker, from_worker, to_worker};
 

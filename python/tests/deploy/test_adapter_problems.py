@@ -57,3 +57,15 @@ def test_a_workflow_that_cannot_run_fails_the_deploy(tmp_path: Path) -> None:
         printed = fails(deployer.begin(project(UNSUPPORTED)))
         assert "the workflow ask can't run: too old" in printed
         assert f"app runs release {first}" in printed
+
+
+def test_workflows_that_take_turns_are_reported(tmp_path: Path) -> None:
+    deployer = Deployer(tmp_path)
+    files = project("@workflow\nasync def ask() -> int: return 1")
+    with running(deployer, 1):
+        for concurrency, is_reported in [("asyncio", True), ("thread", False)]:
+            options = ["--set", "slots=4", "--set", f"concurrency={concurrency}"]
+            succeeds(deployer.begin(files, "--strict", *options))
+            warnings = succeeds(deployer.begin(files, *options))["warnings"]
+            for report in (warnings, deployer.ask("doctor")):
+                assert ("one workflow at a time" in str(report)) == is_reported

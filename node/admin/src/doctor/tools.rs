@@ -1,4 +1,6 @@
-//! Checks what MCP clients get to know about the tools of a cluster.
+//! Checks what MCP clients get to know about the tools of a cluster, and whether workflows run concurrently.
+
+use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 use snakepit_client::Client;
@@ -12,10 +14,20 @@ use snakepit_report::format::first_names;
 const NAMES_MAX: usize = 5;
 /// A schema with none of these keywords allows all values.
 const TYPE_KEYWORDS: [&str; 6] = ["type", "enum", "const", "anyOf", "oneOf", "$ref"];
+/// If a worker's workflows share one thread, one of its tools has the adapter's name under this key.
+const TAKE_TURNS: &str = "snakepit.workflows_take_turns";
 
 pub(super) async fn check(checks: &mut Checks, client: &Client) {
     // Other checks report a cluster that does not answer.
     if let Ok(tools) = client.list_tools().await {
+        let marks = (tools.value.iter()).filter_map(|it| it.spec.metadata.get(TAKE_TURNS));
+        for adapter in marks.collect::<BTreeSet<_>>() {
+            let found = format!(
+                "each worker of {adapter} runs one workflow at a time, because its concurrency is asyncio"
+            );
+            let remedy = "set concurrency = \"thread\" if its code is thread-safe";
+            checks.warn("workers", found, remedy);
+        }
         let specs = tools.value.into_iter().map(|tool| tool.spec);
         check_specs(checks, specs.filter(|spec| spec.name != ANY_TOOL));
     }

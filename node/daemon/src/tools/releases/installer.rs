@@ -230,8 +230,9 @@ impl Installer {
         if release.rollout.ends_with(STRICT_ROLLOUT) {
             warnings.extend(self.overlap_warnings(&pool, &standby));
         } else {
-            // A project may leave tools unserved on purpose, so this must not fail --strict.
-            warnings.extend(reported(DEPLOY_WARNING));
+            // A project may do these things on purpose, so they must not fail --strict.
+            let lines = reported(DEPLOY_WARNING).unwrap_or_default();
+            warnings.extend(lines.lines().map(str::to_owned));
         }
         Ok(Stage::Installed(installed, Some(standby), warnings))
     }

@@ -40,6 +40,11 @@ _CONTEXT_MARKS: Final = (
 # A slow import logs its stack at these intervals, to distinguish it from one that hangs.
 _STACKS_INTERVAL_S: Final = 30.0
 _UNSERVED_SHOWN: Final = 5
+_DEPLOY_WARNING: Final = "snakepit.deploy_warning"
+_TAKING_TURNS: Final = (
+    'with concurrency = "asyncio", each worker runs one workflow at a time, even an async one; '
+    'hint: set concurrency = "thread" if your code is thread-safe'
+)
 
 
 class Host:
@@ -171,6 +176,12 @@ def load(
     for key, problem in _find_problems(host):
         logger.warning("%s", problem)
         host.specs[0].metadata[key] = problem
+    if concurrency == "asyncio" and slots > 1 and any(it.is_workflow for it in host.entries.values()):
+        logger.warning("%s", _TAKING_TURNS)
+        metadata = host.specs[0].metadata
+        metadata[_DEPLOY_WARNING] = "\n".join(filter(None, [metadata.get(_DEPLOY_WARNING), _TAKING_TURNS]))
+        # For `snakepit doctor`.
+        metadata["snakepit.workflows_take_turns"] = host.name
     return host
 
 
@@ -184,7 +195,7 @@ def _find_problems(host: Host) -> Iterator[tuple[str, str]]:
         hint = f"import each tool into {host.name} under a unique name, as in `from {module} import {name}`"
         if name in host.entries:
             hint = f"two tools are named {name}, so rename one with name=, and import it with `as`"
-        yield "snakepit.deploy_warning", f"the adapter doesn't serve {shown}; hint: {hint}"
+        yield _DEPLOY_WARNING, f"the adapter doesn't serve {shown}; hint: {hint}"
 
 
 def preload(path: str) -> None:

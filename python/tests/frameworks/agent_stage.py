@@ -22,7 +22,7 @@ def refusal(status, retry_after=None):
 
 
 class World:
-    """`events` lists the requests and effects. `hooks` has a function for an event, which may raise or wait."""
+    """`events` lists the requests and effects. An event's function in `hooks` may raise or wait."""
 
     def __init__(self):
         self.events = []
@@ -63,6 +63,11 @@ class World:
             )
             return ai.ModelResponse(parts)
 
+        return FunctionModel(respond, stream_function=self.streamed(respond), model_name=name)
+
+    def streamed(self, respond):
+        """The same responses, word by word."""
+
         async def stream(messages, info):
             for index, part in enumerate((await respond(messages, info)).parts):
                 if isinstance(part, ai.ToolCallPart):
@@ -73,7 +78,7 @@ class World:
                     if (hook := self.hooks.get(f"word {word}")) and (waiting := hook()) is not None:
                         await waiting
 
-        return FunctionModel(respond, stream_function=stream, model_name=name)
+        return stream
 
     def agent(self, name, *rounds, handler=None, capabilities=(), **options):
         """An agent with the tool `send`."""
@@ -96,6 +101,16 @@ class World:
         """The names of the steps that have begun."""
         stored = self.client._jobs._find(job.id.partition("@")[2], job.name)
         return [it.operation for it in stored.journal.remaining() if (it.kind, it.phase) == ("step", "start")]
+
+
+async def emit_text(ctx, events):
+    async for event in events:
+        if isinstance(event, ai.PartStartEvent) and isinstance(event.part, ai.TextPart):
+            ctx.deps.emit("chat", event.part.content)
+        elif isinstance(event, ai.PartDeltaEvent) and isinstance(event.delta, ai.TextPartDelta):
+            ctx.deps.emit("chat", event.delta.content_delta)
+        elif isinstance(event, ai.ToolCallEvent):
+            ctx.deps.emit("chat", {"tool": event.part.tool_name})
 
 
 def send(*recipients):

@@ -7,7 +7,7 @@ import pydantic_ai as ai
 import pytest
 
 from snakepit import AsyncSession, current_job, durable, workflow
-from tests.frameworks.agent_stage import World, send
+from tests.frameworks.agent_stage import World, emit_text, send
 
 
 @dataclass(kw_only=True)
@@ -62,16 +62,6 @@ def test_it_gets_what_it_would_get_from_pydantic_ai_and_nothing_in_a_replay(deco
     with world.stage(run) as stage:
         assert stage.result(stage.submit("run")) == "Right answer "
     assert seen == expected == outside
-
-
-async def emit_text(ctx, events):
-    async for event in events:
-        if isinstance(event, ai.PartStartEvent) and isinstance(event.part, ai.TextPart):
-            ctx.deps.emit("chat", event.part.content)
-        elif isinstance(event, ai.PartDeltaEvent) and isinstance(event.delta, ai.TextPartDelta):
-            ctx.deps.emit("chat", event.delta.content_delta)
-        elif isinstance(event, ai.ToolCallEvent):
-            ctx.deps.emit("chat", {"tool": event.part.tool_name})
 
 
 def test_a_broken_stream_leaves_no_text_and_a_stopped_one_is_interrupted():

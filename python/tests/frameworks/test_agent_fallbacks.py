@@ -9,15 +9,9 @@ from pydantic_ai.capabilities import Hooks, ModelFallback
 from pydantic_ai.exceptions import ModelUnavailableError
 
 from snakepit import AsyncSession, workflow
-from tests.frameworks.agent_stage import World, refusal
+from tests.frameworks.agent_stage import World, emit_text, refusal
 
 DAY = 86400
-
-
-async def emit_text(ctx, events):
-    async for event in events:
-        if isinstance(event, ai.PartStartEvent):
-            ctx.deps.emit("chat", event.part.content)
 
 
 @pytest.fixture(params=[None, emit_text])

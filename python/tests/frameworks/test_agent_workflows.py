@@ -106,6 +106,18 @@ def test_provider_errors_on_a_node(node, provider, statuses, result, requests):
 
 
 @needs_nodes
+@pytest.mark.parametrize("statuses", [[429], [503, 429, 429]])
+def test_a_streamed_fallback_on_a_node(node, provider, statuses):
+    provider.reset()
+    provider.failures["model 1"] = list(statuses)
+    stage = Stage(node.client)
+    job = stage.submit("stream_with_fallback")
+    assert [stage.result(job)] == [part["text"] for part in stage.session["chat"]]
+    assert len(provider.prompts) == len(statuses) + 1
+    assert "warning" not in job.status().reason
+
+
+@needs_nodes
 def test_an_agent_without_steps_is_blocked_on_a_node(node, provider):
     provider.reset()
     stage = Stage(node.client)
@@ -339,8 +351,8 @@ def test_the_documented_example(examples, provider, monkeypatch, capsys):
     monkeypatch.setenv("OPENAI_API_KEY", "none")
     monkeypatch.setenv("MODEL", "openai-chat:m")
     names = {"__name__": __name__}
-    [example] = examples
-    exec(example.text, names)
+    approval, delegation = examples
+    exec(approval.text, names)
     with testing.connect([names["support"]]) as client:
         stage = Stage(client)
         job = stage.submit("support", request="Please refund A17")
@@ -350,3 +362,11 @@ def test_the_documented_example(examples, provider, monkeypatch, capsys):
         assert job.result().endswith("step 3.")
     assert capsys.readouterr().out.count("refund A17 40") == 1
     assert len(provider.prompts) == 3
+
+    monkeypatch.setenv("MODEL", "test")
+    exec(delegation.text, names)
+    with testing.connect([names["manage"]]) as client:
+        stage = Stage(client)
+        job = stage.submit("manage", request="Go")
+        stage.acting_as("staff-eve").job(job.name).answer(stage.question(job).id, True)
+        assert "no tool calls" in job.result()

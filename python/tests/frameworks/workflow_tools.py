@@ -7,12 +7,13 @@ from dataclasses import dataclass
 from typing import Any
 
 import pydantic_ai as ai
-from pydantic_ai.capabilities import ProcessHistory
+from pydantic_ai.capabilities import ModelFallback, ProcessHistory
 from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import FunctionModel
 
 from snakepit import AsyncSession, workflow
 from snakepit.integrations.pydantic_ai import SnakepitSteps
+from tests.frameworks.agent_stage import emit_text
 from tests.workflows.pattern_tools import DAY, do
 
 
@@ -141,6 +142,12 @@ async def ask_openai(has_steps: bool = True) -> Any:
         return error.status_code
     await asyncio.sleep(0.1)
     return result.output
+
+
+@workflow(retries=1, retry_delay_s=0)
+async def stream_with_fallback(session: AsyncSession) -> str:
+    capabilities = [SnakepitSteps(event_stream_handler=emit_text), ModelFallback("openai-chat:spare")]
+    return (await ai.Agent("openai-chat:m", capabilities=capabilities).run("Hi", deps=session)).output
 
 
 # No redaction would recognise this.

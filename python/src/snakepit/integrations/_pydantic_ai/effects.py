@@ -192,6 +192,11 @@ def has_model_error_hooks(ctx: ai.RunContext[Any]) -> bool:
     return ctx.root_capability is not None and ctx.root_capability._has_on_model_request_error
 
 
+def has_concurrency_limit(agent: object) -> bool:
+    """Whether an agent has `max_concurrency`."""
+    return getattr(agent, "_concurrency_limiter", None) is not None
+
+
 def explicit_id(toolset: ai.AbstractToolset[Any]) -> str | None:
     """The id that the program has given to a toolset."""
     return toolset._explicit_id

@@ -32,7 +32,7 @@ def watch() -> None:
     base: Any = ai.AbstractToolset
     inherited = base.__init_subclass__.__func__
 
-    def on_subclass(kind: Any, **options: Any) -> None:
+    def on_subclass(kind: Any, /, **options: Any) -> None:
         inherited(kind, **options)
         if (kind.__module__, kind.__name__) == (_MODULE, "MCPToolset"):
             _adapt(kind)
@@ -44,6 +44,7 @@ def _adapt(kind: Any) -> None:
     if hasattr(kind.for_run, "is_adapted"):
         return
     for_run = kind.for_run
+    connect: Any = getattr(kind, "_connected", None)
 
     async def wrap(toolset: Any, ctx: ai.RunContext[Any]) -> Any:
         own = await for_run(toolset, ctx)
@@ -68,7 +69,7 @@ def _adapt(kind: Any) -> None:
     # This makes `async with agent:` work. Each run connects by itself.
     kind.__aenter__ = only_outside_workflows(kind.__aenter__, returns_self=True)
     kind.__aexit__ = only_outside_workflows(kind.__aexit__, returns_self=False)
-    if (connect := getattr(kind, "_connected", None)) is not None:
+    if connect is not None:
         kind._connected = connected
 
 

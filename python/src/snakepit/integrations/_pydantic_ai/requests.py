@@ -77,6 +77,8 @@ class Request:
                 except _MODEL_ERRORS as error:
                     errors.append(error)
                     cast("StepSession", workflow_step.get()).discard_parts()
+                if runs.is_ending():
+                    break
             # The model that recovers first decides on the pause.
             errors.sort(key=lambda error: getattr(error, "retry_after", None) or 0)
             raise errors[0] if len(errors) == 1 else ai.FallbackExceptionGroup("All models failed", errors)

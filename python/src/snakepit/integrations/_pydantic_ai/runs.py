@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, cast
 import pydantic_ai as ai
 
 from snakepit._running import current, workflow_body, workflow_step
+from snakepit.integrations._pydantic_ai.effects import has_concurrency_limit
 from snakepit.integrations._pydantic_ai.fidelity import warn_early
 from snakepit.worker._jobs._hazards import warn_of_loss
 from snakepit.worker._jobs._steps import Step
@@ -39,12 +40,19 @@ def watch(has_steps: Callable[[Any, Any], bool]) -> None:
     @functools.wraps(start)
     def checked(agent: ai.Agent[Any, Any], /, *positional: Any, **named: Any) -> Any:
         if (step := calling_step.get()) and workflow_step.get() is not None:
-            _warn_in_workflow(step)
+            _warn_of_sub_agent(step)
         elif step and not has_steps(agent, named.get("capabilities")):
             problem = f"a sub-agent in the step {step} has no steps, so it starts over with new tool call ids"
             warn_early(problem, hint="create it with capabilities=[SnakepitSteps()]")
         run = start(agent, *positional, **named)
-        return run if workflow_body.get() is None else _stoppable(agent, run)
+        if workflow_body.get() is None:
+            return run
+        if has_concurrency_limit(agent):
+            _warn(
+                "runs an agent with max_concurrency, which blocks a job that has to wait for another one; "
+                "hint: use ConcurrencyLimitedModel, or @workflow(running_max=…)"
+            )
+        return _stoppable(agent, run)
 
     ai.Agent.iter = checked  # type: ignore[method-assign,assignment]
 
@@ -61,6 +69,11 @@ async def call_step(
     scope = _stop_scope.get()
     guard = None if scope is None else functools.partial(scope.guard, interrupts=on_stop == "interrupt")
     return await body().call_step_async(_step(function, name), arguments, {}, guard)
+
+
+def is_ending() -> bool:
+    """In a step: whether a stop is about to end the current run."""
+    return (scope := _stop_scope.get()) is not None and scope.is_ending
 
 
 def has_begun(function: Callable[..., Any], name: str, *arguments: Any) -> bool:
@@ -86,12 +99,15 @@ async def _stoppable(self: object, run: Any) -> AsyncIterator[Any]:  # noqa: ARG
             _stop_scope.set(outer)
 
 
-def _warn_in_workflow(step: str) -> None:
+def _warn_of_sub_agent(step: str) -> None:
     hint = f'mark the tool with metadata={{"{DELEGATES}": True}}'
     if step == "output":
         hint = "return the sub-agent's input as the output, and run it from the workflow"
-    warn_of_loss(
-        cast("Invocation", current.get()),
+    _warn(
         f"runs a sub-agent inside the step {step}, so a retry repeats all of its requests and tools, which "
-        f"share one idempotency key; hint: {hint}",
+        f"share one idempotency key; hint: {hint}"
     )
+
+
+def _warn(problem: str) -> None:
+    warn_of_loss(cast("Invocation", current.get()), problem)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
-from typing import Any, Final, Literal, NoReturn
+from typing import Any, Final, Literal, cast
 
 from snakepit._running import StopRequest
 from snakepit.worker._workflows._model import StepCall
@@ -23,10 +23,15 @@ class StopScope:
 
     def __init__(self, request: StopRequest) -> None:
         self._request = request
-        self._task: Any = asyncio.current_task()
+        self._task = cast("asyncio.Task[Any]", asyncio.current_task())
         self._earlier_cancels = self._task.cancelling()
         # A stop that an older worker has recorded leaves the scope `exempt`.
         self.state: Literal["open", "stopped", "exempt", "left"] = "open"
+
+    @property
+    def is_ending(self) -> bool:
+        """In a step: whether a stop has been requested that will end this scope."""
+        return self.state == "open" and self._request.is_set
 
     def cancel(self) -> None:
         """Cancel the task, unless it has left the scope, or the main task's cancellation has reached it."""
@@ -45,11 +50,9 @@ class StopScope:
         step.options = [_AFTER_STOP] if self._request.is_set else []
 
         async def run() -> Any:
-            if self.state != "open":
-                return await function()
-            if self._request.is_set and (interrupts or _AFTER_STOP in step.options):
-                await _park(step)
-            if not interrupts:
+            if self.is_ending and (interrupts or _AFTER_STOP in step.options):
+                return await _park(step)
+            if not interrupts or self.state != "open":
                 return await function()
             try:
                 async with asyncio.timeout(None) as timeout:
@@ -59,7 +62,7 @@ class StopScope:
                 # A library may turn the cancellation into an error of its own.
                 if not timeout.expired():
                     raise
-            await _park(step)
+            return await _park(step)
 
         step.code.function = run
 
@@ -86,7 +89,7 @@ class StopScope:
             self._request.listeners.remove(listener)
 
 
-async def _park(step: StepCall) -> NoReturn:
+async def _park(step: StepCall) -> None:
+    """Wait for the cancellation."""
     step.is_parked = True
-    while True:
-        await asyncio.get_running_loop().create_future()
+    await asyncio.get_running_loop().create_future()

@@ -5,29 +5,29 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{Payload, Rejection};
+use futures_util::future::OptionFuture;
+use snakepit_machine::Rejection;
 use snakepit_proto::bridge::{VariableUpdate, WatchVariablesRequest};
+use snakepit_proto::headers;
 use snakepit_proto::session::{Job, WatchUpdate};
-use snakepit_storage::StateStore;
-use snakepit_storage::lineage::Beginning;
-use snakepit_storage::restore::restores_before;
+use snakepit_storage::state_store::is_unreachable;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tonic::Status;
 
-use super::change::{self, Change, VariableChange};
+use super::change::{self, Change, JobChange, VariableChange};
+use super::drafts::{DraftWatch, Start};
 use super::hub::{Hub, Subscription};
 use super::jobs::{self, JobEntry, JobWatch};
+use super::resume::resume_position;
 use super::values::{self, InitialValue};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
-use crate::replica::events::event_at;
 use crate::request::Trail;
 use crate::services::{Node, Reply, Scope};
 use crate::tasks;
 
-/// How far a client's log index may be ahead of the last index that this node knows from the same history.
-const CLIENT_INDEX_LEAD_MAX: u64 = 10_000_000;
 /// How many updates are buffered for the connection. Later changes wait in the hub's feed for the session.
 const UPDATE_BUFFER: usize = 16;
 /// The most variables that one request may name.
@@ -35,7 +35,7 @@ const IDENTIFIERS_MAX: usize = 10_000;
 /// The limits on the number and total size of the events in one read.
 const READ_EVENTS: usize = 256;
 const READ_BYTES: usize = 4 << 20;
-/// How often to check for what no event announces: queued jobs that have started, and the end of the watching call.
+/// How often to check for what no event announces: queued jobs that have started, erasures, and the end of the watching call.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A newly started watch.
@@ -49,7 +49,7 @@ pub(crate) struct StartedWatch {
 
 /// Starts a watch.
 pub(crate) async fn watch(
-    scope: Scope,
+    mut scope: Scope,
     request: WatchVariablesRequest,
     with_jobs: bool,
 ) -> Reply<StartedWatch> {
@@ -63,16 +63,19 @@ pub(crate) async fn watch(
         )));
     }
     let session_id = request.session_id.clone();
-    let list_changes = request.list_changes;
+    let with_drafts = request.drafts;
+    // A whole list could have parts that the watch hasn't reached yet, and whose drafts it would go on sending.
+    let list_changes = request.list_changes || with_drafts;
+    let follows_jobs = with_jobs || with_drafts;
     // Subscribe before reading, so that no change in between is missed.
-    let subscription = Hub::subscribe(&scope, &session_id, with_jobs)?;
+    let subscription = Hub::subscribe(&scope, &session_id, follows_jobs)?;
     let filter = BTreeSet::from_iter(request.variable_identifiers.iter().cloned());
     let read = scope.read_session(&session_id, move |state, session, view| {
         let is_new = request.after_position == 0 && request.after_index == 0;
         let with_values = is_new && request.include_initial_values;
         let (values, position, jobs) = state.with_view(|rows| {
             let (values, position) = match is_new {
-                true => values::start(rows, &session.id, &filter, with_values, with_jobs, view)?,
+                true => values::start(rows, &session.id, &filter, with_values, follows_jobs, view)?,
                 false => (Vec::new(), 0),
             };
             let jobs = with_jobs.then(|| jobs::start(state, rows, session, with_values));
@@ -82,6 +85,11 @@ pub(crate) async fn watch(
             true => position,
             false => resume_position(state, &request)?,
         };
+        // Fail before the watch is accepted if it needs an unreachable archive. Clients take an accepted watch for a
+        // success, and would reconnect forever.
+        if position < state.dropped() {
+            state.session_events(&session.id, position + 1, READ_EVENTS, READ_BYTES)?;
+        }
         // The feed may miss events that were stored before the subscription, so read the log up to here.
         let (log_end, _) = state.with_view(|state| state.chain_head())?;
         Ok((filter, values, jobs, position, log_end))
@@ -90,6 +98,11 @@ pub(crate) async fn watch(
     let (jobs, initial_jobs) = jobs.unzip();
     let initial = (values, initial_jobs.unwrap_or_default());
     let (updates, outgoing) = mpsc::channel(UPDATE_BUFFER);
+    // The watch has a separate permit, so it no longer counts as a request in flight.
+    scope.context.permit = None;
+    let scope = Arc::new(scope);
+    let drafts =
+        with_drafts.then(|| DraftWatch::new(scope.clone(), session_id.clone(), filter.clone()));
     let watch = Watch {
         node: scope.node.clone(),
         session_id,
@@ -101,88 +114,15 @@ pub(crate) async fn watch(
         position,
         updates,
         jobs: jobs.map(|jobs| JobWatch::new(scope, jobs)),
+        drafts: None,
     };
     let started = StartedWatch {
         updates: outgoing,
         initial_count: initial.0.len() + initial.1.len(),
         position,
     };
-    tasks::spawn(watch.run(initial, log_end, subscription));
+    tasks::spawn(watch.run(initial, log_end, drafts.map(Box::new), subscription));
     Ok((index, started))
-}
-
-/// The position after which a resumed watch continues.
-fn resume_position(state: &StateStore, request: &WatchVariablesRequest) -> Result<u64, Failure> {
-    let end = state.head().position;
-    // After a restore, the same position may belong to a different event.
-    let known_index = match request.after_position {
-        0 => request.after_index,
-        _ => request.known_index,
-    };
-    let last_shared_position = last_shared_position(state, known_index)?;
-    if last_shared_position.is_some_and(|last_shared_position| {
-        request.after_position > last_shared_position || last_shared_position == 0
-    }) {
-        return Err(restored_error());
-    }
-    if request.after_position > end {
-        return Err(Failure::Invalid(format!(
-            "after_position is {}, but the log ends at {end}; hint: use the position of an update from this cluster",
-            request.after_position
-        )));
-    }
-    if request.after_position > 0 {
-        return Ok(request.after_position);
-    }
-    // Find the last event at or before the given log index.
-    let position_at_index = state.last_where(0, |_, index| index <= request.after_index)?;
-    let position_at_index = position_at_index.min(end);
-    // The client's read may have seen events that a restore discarded.
-    if position_at_index < end
-        && let Payload::ClusterRestored(body) = event_at(state, position_at_index + 1)?.payload
-        && body.left_out > 0
-    {
-        return Err(restored_error());
-    }
-    Ok(position_at_index)
-}
-
-/// The client saw log index `index`, possibly before the cluster was restored. Returns the position of the last event
-/// that the client's log and this one certainly share, which is 0 if the client's log is unknown here. Returns `None`
-/// if there has been no restore since the client saw that index, or if `index` is 0.
-fn last_shared_position(state: &StateStore, index: u64) -> Result<Option<u64>, Failure> {
-    let applied = state.head().applied.map_or(0, |last| last.index);
-    let restores = restores_before(index);
-    if index == 0 || (restores == 0 && restores_before(applied) == 0) {
-        return Ok(None);
-    }
-    let history = state.history()?;
-    // The log is divided into periods: one begins when the cluster is created, and another with each restore.
-    let beginnings = history.map_or(&[][..], |history| &history.beginnings);
-    let has_same_restore_count = |first: &Beginning| restores_before(first.index) == restores;
-    let Some(period) = beginnings.iter().position(has_same_restore_count) else {
-        return Ok(Some(0));
-    };
-    let period_end = beginnings.get(period + 1).map(|next| next.position - 1);
-    let last_index = match period_end {
-        Some(period_end) if restores > 0 => event_at(state, period_end)?.raft_index,
-        _ => applied,
-    };
-    // The same backup may have been restored twice. Each restore starts at a random log index, far from any other, so
-    // the client's index only falls within this range if it comes from the same restore.
-    let indexes = beginnings[period].index..=last_index + CLIENT_INDEX_LEAD_MAX;
-    Ok(match restores == 0 || indexes.contains(&index) {
-        true => period_end,
-        false => Some(0),
-    })
-}
-
-fn restored_error() -> Failure {
-    Failure::Refused(
-        "the cluster was restored to an earlier point in time, and changes that this watch has seen were \
-         undone; hint: read the variables again, and start a new watch"
-            .into(),
-    )
 }
 
 struct Watch {
@@ -201,15 +141,29 @@ struct Watch {
     updates: mpsc::Sender<Result<WatchUpdate, Status>>,
     /// `None` if the client wants only variables.
     jobs: Option<JobWatch>,
+    /// `None` if the client wants no drafts, and until the watch has caught up.
+    drafts: Option<Box<DraftWatch>>,
 }
 
 /// The variables and jobs that a watch sends first.
 type InitialState = (Vec<InitialValue>, Vec<JobEntry>);
 
 impl Watch {
-    async fn run(mut self, initial: InitialState, log_end: u64, subscription: Subscription) {
-        if let Err(failure) = self.follow(initial, log_end, subscription).await {
-            let status = self.node.replica.status(failure);
+    async fn run(
+        mut self,
+        initial: InitialState,
+        log_end: u64,
+        drafts: Option<Box<DraftWatch>>,
+        subscription: Subscription,
+    ) {
+        if let Err(failure) = self.follow(initial, log_end, drafts, subscription).await {
+            let needs_archive =
+                matches!(&failure, Failure::Storage(error) if is_unreachable(error));
+            let mut status = self.node.replica.status(failure);
+            // This tells the client that the next watch will be accepted too, and then fail again.
+            if needs_archive {
+                headers::insert_text(status.metadata_mut(), headers::REASON, "archived");
+            }
             if let Some(trail) = &self.trail {
                 trail.access().record_error(&status);
             }
@@ -222,29 +176,40 @@ impl Watch {
         &mut self,
         initial: InitialState,
         log_end: u64,
+        drafts: Option<Box<DraftWatch>>,
         mut subscription: Subscription,
     ) -> Result<(), Failure> {
         self.send_initial(initial).await?;
         self.catch_up(log_end).await?;
+        // The futures for drafts are boxed, so that they don't enlarge every watch.
+        if let Some(drafts) = drafts {
+            Box::pin(self.start_drafts(drafts)).await?;
+        }
         let replica = self.node.replica.clone();
         let mut out_of_date = std::pin::pin!(replica.until_out_of_date());
-        let needs_polls = self.jobs.is_some() || !self.call_token.is_empty();
+        let needs_polls =
+            self.jobs.is_some() || self.drafts.is_some() || !self.call_token.is_empty();
         let mut poll = tokio::time::interval(POLL_INTERVAL);
         loop {
             let change = tokio::select! {
+                // Drafts come last, because only changes can overflow their feed.
+                biased;
                 () = self.updates.closed() => return Ok(()),
                 _ = poll.tick(), if needs_polls => {
                     self.check_call_is_running()?;
                     self.send_queued_jobs().await?;
+                    if let Some(drafts) = &mut self.drafts {
+                        let discards = Box::pin(drafts.hide()).await?;
+                        self.send_all(discards).await?;
+                    }
                     continue;
                 }
-                () = &mut out_of_date => {
-                    return Err(Failure::Unavailable(format!(
-                        "this node is not ready and may miss changes; hint: watch on another node with after_position={}",
-                        self.position
-                    )));
-                }
+                () = &mut out_of_date => return Err(self.not_ready_error()),
                 change = subscription.changes.recv() => change,
+                Some(()) = OptionFuture::from(self.drafts.as_mut().map(|it| it.until_due())) => {
+                    Box::pin(self.send_drafts()).await?;
+                    continue;
+                }
             };
             match change {
                 Ok(change) => self.process(&change).await?,
@@ -286,6 +251,54 @@ impl Watch {
         Ok(())
     }
 
+    /// Follows the attempts that are running now.
+    async fn start_drafts(&mut self, mut drafts: Box<DraftWatch>) -> Result<(), Failure> {
+        let session_id = self.session_id.clone();
+        let read = self
+            .node
+            .replica
+            .read_view(move |state, rows| Start::read(state, rows, &session_id));
+        let start = read.await?;
+        self.catch_up(start.position).await?;
+        start
+            .running
+            .iter()
+            .try_for_each(|job| drafts.follow(job))?;
+        for change in &start.recent {
+            if let Change::Variable(variable) = change
+                && let Some(update) = self.update(variable).await?
+            {
+                drafts.note_saved(&update);
+            }
+        }
+        self.drafts = Some(drafts);
+        Ok(())
+    }
+
+    /// Sends what steps have emitted. Items bypass the log, so they can overtake a saved part, a new access rule or an
+    /// erasure. The watch therefore first passes all that was committed before them.
+    async fn send_drafts(&mut self) -> Result<(), Failure> {
+        let replica = &self.node.replica;
+        let timeout = Duration::from_millis(replica.settings.limits.request_timeout_ms);
+        if replica.catch_up(Instant::now() + timeout).await.is_err() {
+            return Err(self.not_ready_error());
+        }
+        let end = replica.state.head().position;
+        self.catch_up(end).await?;
+        if let Some(drafts) = &mut self.drafts {
+            let updates = drafts.flush().await?;
+            self.send_all(updates).await?;
+        }
+        Ok(())
+    }
+
+    fn not_ready_error(&self) -> Failure {
+        Failure::Unavailable(format!(
+            "this node is not ready and may miss changes; hint: watch on another node with after_position={}",
+            self.position
+        ))
+    }
+
     /// Sends the queued jobs whose state or reason has changed without an event.
     async fn send_queued_jobs(&mut self) -> Result<(), Failure> {
         if let Some(jobs) = &self.jobs {
@@ -299,10 +312,33 @@ impl Watch {
 
     async fn send_job(&mut self, update: VariableUpdate, job: JobEntry) -> Result<(), Failure> {
         if let Some(jobs) = &mut self.jobs {
-            let job = jobs.prepare_for_send(job).await?;
+            let job = jobs.prepare_for_send(job, self.position).await?;
             self.send(update, Some(job)).await?;
         }
         Ok(())
+    }
+
+    async fn send_job_change(&mut self, position: u64, change: &JobChange) -> Result<(), Failure> {
+        match (&mut self.drafts, change) {
+            (Some(drafts), JobChange::Started(call_id)) => drafts.begin(call_id)?,
+            (Some(drafts), JobChange::Stopped(call_id)) => {
+                let discards = drafts.end(call_id);
+                self.send_all(discards).await?;
+            }
+            _ => {}
+        }
+        let Some(jobs) = &mut self.jobs else {
+            return Ok(());
+        };
+        let Some((update, job)) = jobs.job_after_event(position, change).await? else {
+            return Ok(());
+        };
+        let job = jobs.prepare_for_send(job, position).await?;
+        let is_visible = job.questions.iter().any(|question| question.id == position);
+        if matches!(change, JobChange::QuestionOpened) && !is_visible {
+            return Ok(());
+        }
+        self.send(update, Some(job)).await
     }
 
     /// Sends the changes in the log up to position `end`.
@@ -335,20 +371,16 @@ impl Watch {
         }
         match change {
             Change::Ended(_) => Err(Rejection::no_session(&self.session_id).into()),
-            Change::Job(position) => {
-                if let Some(jobs) = &self.jobs
-                    && let Some((update, job)) = jobs.job_after_event(*position).await?
-                {
-                    self.send_job(update, job).await?;
-                }
+            Change::Job(position, change) => {
+                self.send_job_change(*position, change).await?;
                 self.position = *position;
                 Ok(())
             }
             Change::Variable(variable) => {
-                let is_named = |name| self.filter.contains(name);
-                if (self.filter.is_empty() || is_named(&variable.name) || is_named(&variable.id))
-                    && let Some(update) = self.update(variable).await?
-                {
+                if let Some(update) = self.update(variable).await? {
+                    if let Some(drafts) = &mut self.drafts {
+                        drafts.note_saved(&update);
+                    }
                     self.send(update, None).await?;
                 }
                 self.position = change.position();
@@ -357,8 +389,12 @@ impl Watch {
         }
     }
 
-    /// Returns `None` if the caller may not watch the variable.
-    async fn update(&self, change: &VariableChange) -> Result<Option<VariableUpdate>, Failure> {
+    /// Returns `None` if the caller doesn't watch the variable, or may not.
+    async fn update(&mut self, change: &VariableChange) -> Result<Option<VariableUpdate>, Failure> {
+        let is_named = |name| self.filter.contains(name);
+        if !(self.filter.is_empty() || is_named(&change.name) || is_named(&change.id)) {
+            return Ok(None);
+        }
         let rules = change.rules.each_ref().map(String::as_str);
         let (view, session_id) = (&self.view, &self.session_id);
         let Ok(readable) = view.watchable_under(session_id, &change.name, &rules) else {
@@ -388,7 +424,14 @@ impl Watch {
         ))
     }
 
-    async fn send(&self, update: VariableUpdate, job: Option<Job>) -> Result<(), Failure> {
+    async fn send_all(&mut self, updates: Vec<VariableUpdate>) -> Result<(), Failure> {
+        for update in updates {
+            self.send(update, None).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, update: VariableUpdate, job: Option<Job>) -> Result<(), Failure> {
         self.check_call_is_running()?;
         let (update, job) = (Some(update), job.map(Box::new));
         let sent = self.updates.send(Ok(WatchUpdate { update, job })).await;

@@ -237,6 +237,20 @@ def test_time_limit_without_a_node() -> None:
     assert state.delay_after(error) == 0
 
 
+def test_a_watch_that_is_accepted_but_needs_the_archive_gives_up() -> None:
+    now = [0.0]
+    state = WatchState(Scope("s"), (), initial=True, after=7, budget_s=30, clock=lambda: now[0])
+    error = errors.Unavailable("the events are only in the archive")
+    error.reason = "archived"
+    error.__cause__ = _Status(grpc.StatusCode.UNAVAILABLE)
+    state.stream_opened(9)
+    state.delay_after(error)
+    state.stream_opened(9)
+    now[0] += 30
+    with pytest.raises(errors.Unavailable, match="archive"):
+        state.delay_after(error)
+
+
 class _Status(grpc.RpcError):
     def __init__(self, code: grpc.StatusCode) -> None:
         self._code = code

@@ -14,7 +14,8 @@ from snakepit import Client, LocalCluster, errors
 from snakepit._local import _ports
 from snakepit._proto.cluster_v1_pb2 import ListSessionsRequest
 from snakepit._proto.session_v1_pb2 import GetJobRequest, SessionView, ViewSessionRequest
-from snakepit_bridge_pb2 import DeleteVariableRequest
+from snakepit_bridge_pb2 import DeleteVariableRequest, WatchVariablesRequest
+from tests.api.client import Api
 from tests.client.test_long_lists import disturbed
 from tests.deploy.projects import Deployer, version
 from tests.support.real_nodes import bridge_stub, local_cluster, needs_nodes
@@ -110,6 +111,7 @@ def test_live_work_needs_no_old_events(tmp_path: Path) -> None:
         client.call_with("atomic", {"name": "once"}, session, idempotency_key="key")
         done = session.submit("atomic", name="done")
         done.result(WAIT_S)
+        old_position = done.status().position
         stepping = sealed.submit("steps", folder=str(tmp_path))
         wait_until(lambda: stepping.status().attempt > 1)
         client.pause_jobs()
@@ -124,6 +126,13 @@ def test_live_work_needs_no_old_events(tmp_path: Path) -> None:
         ]:
             with pytest.raises(grpc.RpcError, match=r"(?s)UNAVAILABLE.*only in the archive"):
                 send(cluster, method, request)
+        # Clients would take an accepted watch for a success, and reconnect forever.
+        resumed = WatchVariablesRequest(session_id="s", after_position=old_position)
+        updates = bridge_stub(cluster.endpoints[0]).WatchVariables(resumed, timeout=WAIT_S)
+        with pytest.raises(grpc.RpcError, match=r"(?s)UNAVAILABLE.*only in the archive"):
+            next(updates)
+        assert "x-snakepit-index" not in dict(updates.initial_metadata())
+        Api.of(cluster).problem(503, "GET watch", session="s", last_event_id=f"{old_position}.1")
         deployer.ask("log", "checkpoint")
 
         variables = {each.name: each for each in console_view(cluster).variables}

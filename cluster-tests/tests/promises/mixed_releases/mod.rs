@@ -4,6 +4,7 @@
 //! the workers of old nodes. Without it, they use today's. `scripts/test mixed_releases` builds both.
 
 mod consensus;
+mod drafts;
 mod external_workers;
 mod searches;
 mod workflows;

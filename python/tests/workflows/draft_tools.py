@@ -1,11 +1,13 @@
 """Workflows whose steps emit what a script says."""
 
 import asyncio
+import contextlib
 import os
 import signal
 from pathlib import Path
 
 from snakepit import AsyncSession, step, workflow
+from snakepit._running import workflow_step
 
 HOUR = 3600
 
@@ -24,8 +26,6 @@ async def say(session: AsyncSession, actions: list) -> None:
             case ["wait", path]:
                 while not Path(path).exists():  # noqa: ASYNC110, ASYNC240
                     await asyncio.sleep(0.01)
-            case ["touch", path]:
-                is_first_time(path)
             case ["once", path, text]:
                 session.emit("chat", text if is_first_time(path) else "")
             case ["fail once", path]:
@@ -39,6 +39,9 @@ async def say(session: AsyncSession, actions: list) -> None:
             case ["repeat", text, count]:
                 for _ in range(count):
                     session.emit("chat", text)
+            case ["hide the commit"]:
+                # Like a worker that freezes before it can report that the part is saved.
+                workflow_step.get()._parts.confirm = lambda *_: None
             case ["keep last", count]:
                 await session.append("chat", "note", keep_last=count)
             case text:
@@ -63,4 +66,12 @@ async def ask_while_busy(session: AsyncSession, gate: str, by: str) -> None:
     await session.ask("answered", by=by, timeout_s=HOUR)
     await session.wait_for("withdraw", timeout_s=HOUR)
     withdrawn.cancel()
+    await busy
+
+
+@workflow
+async def time_out_while_busy(session: AsyncSession, gate: str) -> None:
+    busy = asyncio.ensure_future(say(session, [["wait", gate]]))
+    with contextlib.suppress(TimeoutError):
+        await session.ask("late", by="*", timeout_s=0.5)
     await busy

@@ -8,8 +8,9 @@ import pytest
 
 from snakepit import errors
 from tests.api.client import Api
+from tests.mcp import test_tasks
 from tests.support import surfaces
-from tests.support.mcp_node import snakepit
+from tests.support.mcp_node import Mcp, snakepit
 from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, Gate, wait_until
 from tests.workflows import draft_tools
@@ -199,6 +200,22 @@ def test_a_late_reader_gets_no_draft_of_a_part_that_was_trimmed(session, reader,
     assert late.kinds == ["initial_value", "draft", "list_change"]
 
 
+def test_a_late_reader_gets_no_draft_of_a_part_that_its_worker_has_not_reported(session, reader, gates):
+    page = reader(session)
+    session.submit("speak", script=[["a", ["hide the commit"]], ["b", wait(gates[0])]])
+    page.until_texts("a", "b")
+    late = reader(session)
+    late.until_texts("a", "b")
+    assert late.kinds == ["initial_value", "draft"]
+
+
+def test_mcp_shows_the_latest_data_as_progress(nodes, gates):
+    mcp = Mcp(nodes.mcp_urls[0])
+    script = [["a", ["emit", "chat", {"done": 1}], "b", wait(gates[0])]]
+    task = test_tasks.start(mcp, "speak", script=script, **mcp.value("create_session"))
+    wait_until(lambda: test_tasks.get(mcp, task).get("statusMessage") == '{"done":1}')
+
+
 def test_a_suspended_workflow_has_only_saved_parts(session, reader, gates):
     job = session.submit("speak", script=[["a"], "go on?", ["b", wait(gates[0])]])
     wait_until(lambda: (status := job.status()).questions and status.state == "waiting")
@@ -242,11 +259,11 @@ def test_drafts_need_the_right_to_watch_and_to_see_the_job(nodes, stack, session
     assert "draft" not in pages["other"].kinds
 
 
-def test_an_erasure_ends_the_drafts_of_a_sealed_session(client, reader, gates, tmp_path):
-    subject, emitted = uuid.uuid4().hex, tmp_path / "emitted"
+def test_an_erasure_ends_the_drafts_of_a_sealed_session(client, reader, gates):
+    subject = uuid.uuid4().hex
     session = client.create_session(f"sealed:{subject}", subject=subject)
     page = reader(session)
-    second = ["b", wait(gates[0]), "secret", ["touch", str(emitted)], wait(gates[1])]
+    second = ["b", wait(gates[0]), "secret", wait(gates[1])]
     session.submit("speak", script=[["a"], second])
     page.until_texts("a", "b")
     client.erase_subject(subject)
@@ -283,6 +300,16 @@ def test_questions_arrive_while_a_step_runs(nodes, session, reader, gates):
     while not (other.job and other.job.has_ended):
         other.read()
         assert not asked(other)
+
+
+def test_a_timeout_closes_a_question_while_a_step_runs(session, reader, gates):
+    page = reader(session, drafts=False, jobs=True)
+    session.submit("time_out_while_busy", gate=gates[0].path)
+    page.until_state("running")
+    # On a busy machine, the question can time out before the watch reports it.
+    while page.read().job.questions:
+        pass
+    assert page.job.state == "running"
 
 
 def test_readers_continue_when_the_node_of_the_step_dies(nodes, session, reader, gates, tmp_path):

@@ -52,6 +52,11 @@ def fails(how: str) -> None:
     raise Declined
 
 
+@step
+def emits(session: Session) -> None:
+    session.emit("parts", mark("part"))
+
+
 @tool
 def answers(value: str) -> str:
     return value.replace("argument", "result")
@@ -71,6 +76,9 @@ def everything(session: Session, value: str, ending: str) -> str:
     for how in ("own", "command", "http"):
         with contextlib.suppress(Declined, subprocess.CalledProcessError, httpx.HTTPError):
             fails(how)
+    # Releases before 0.10.0 can't emit.
+    with contextlib.suppress(AttributeError):
+        emits(session)
     takes(session, session.get("guarded", None))
     session["written"] = mark("write")
     session.wait_for("signal", timeout_s=3600)

@@ -186,7 +186,7 @@ class JobsWatchState(WatchState):
     learn that those have ended.
     """
 
-    _method = _methods.WATCH_WITH_JOBS
+    _method: _methods.Method[Any, Any] = _methods.WATCH_WITH_JOBS
 
     def call(self) -> Call[Any]:
         """See `WatchState.call`."""

@@ -18,7 +18,9 @@ from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 import snakepit
 from tests.package import stored_objects
 
-FILES = sorted(Path(__file__).with_name("stored").glob("*.json"))
+FILES = sorted(
+    Path(__file__).with_name("stored").glob("*.json"), key=lambda file: (int(file.stem.split(".")[1]), file)
+)
 RELEASES = pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
 # Nothing has imported the package before the first pickle does.
 LOAD = """
@@ -50,8 +52,8 @@ def test_pickles_give_the_classes_of_today(file: Path) -> None:
     for name, data in stored(file, "pickle").items():
         loaded = pickle.loads(data)
         if typing.get_origin(loaded) is typing.Literal:
-            # Unpickling builds a literal type anew.
-            assert loaded == today[name], name
+            # Unpickling builds a literal type anew, with the values that its release knew.
+            assert set(typing.get_args(loaded)) <= set(typing.get_args(today[name])), name
         else:
             assert loaded is today[name] if "." in name else content(loaded) == content(today[name]), name
 

@@ -15,7 +15,7 @@ HISTORY_TURNS = 20
 
 
 async def show(ctx: Context, events: AsyncIterable[ai.AgentStreamEvent]) -> None:
-    """This runs inside steps, so each answer and each other event becomes a part of its own."""
+    """Emit the events. Each answer and each other event has its own step, and so its own part."""
     chat, by = ctx.deps, ctx.agent.name
     async for event in events:
         match event:
@@ -89,7 +89,7 @@ async def converse(session: AsyncSession) -> None:
     async with assistant.iter(texts, message_history=MESSAGES.validate_python(recent), deps=session) as run:
         try:
             async for node in run:
-                if ai.Agent.is_model_request_node(node):
+                if ai.Agent.is_model_request_node(node) and not current_job().stopped:
                     follow_ups = await session.transact(take_inbox)
                     node.request.parts = [*node.request.parts, *map(ai.UserPromptPart, follow_ups)]
         finally:

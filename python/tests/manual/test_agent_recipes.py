@@ -166,10 +166,12 @@ def test_the_conversation_goes_on_after_a_failure_and_a_stop(chat, folder):
     wait_until(lambda: chat.notes("tool"))
     [job] = chat.session.jobs(state="running")
     chat.session.job(job.name).stop()
+    chat.send("meanwhile")
     (folder / "hold-tool").unlink()
-    state_at_end(chat.session.job(job.name))
+    assert state_at_end(chat.session.job(job.name)) == "cancelled"
+    wait_for_jobs(chat.session)
     chat.send("again")
-    assert chat.saved() == [["fail"], ["work"], ["again"]]
+    assert chat.saved() == [["fail"], ["work"], ["meanwhile"], ["again"]]
     assert chat.notes("tool") == ["began", "ended"]
     assert chat.session["history"][-1][-1]["parts"][0]["content"] == "again"
 

@@ -218,8 +218,6 @@ def test_the_runbook_repeats_nothing_that_later_work_has_done(tmp_path, capfd):
         skipped = set(re.findall(r"skipped (\S+):\s", capfd.readouterr().err))
         assert [it for it in Counter(before + repaired).items() if it[1] > 1] == []
         assert sorted(it for it in repaired if not it.startswith("render")) == [
-            "convert 1",
-            "convert 2",
             "sms n1",
             "translate n1",
             "upload n1",

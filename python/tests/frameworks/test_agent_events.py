@@ -97,3 +97,22 @@ def test_a_handler_can_be_added_while_jobs_are_open():
         stage.result(job)
         assert [part["text"] for part in stage.session["chat"]] == ["Sent "]
     assert world.events == ["lead 0", "send ann", "lead 1"] * 2
+
+
+def test_a_failing_handler_does_not_repeat_a_tool():
+    async def handler(_ctx, events):
+        async for event in events:
+            if isinstance(event, Progress):
+                world.events.append("progress")
+                raise ConnectionError
+
+    world = World()
+    agent = busy_agent(world, handler)
+
+    @workflow(retries=1)
+    async def run() -> None:
+        await agent.run("Go")
+
+    with world.stage(run) as stage:
+        stage.result(stage.submit("run"))
+    assert world.events.count("progress") == 1

@@ -1,14 +1,17 @@
 """An agent's own error handling gets its turn before its job waits."""
 
 import asyncio
+import copy
 import warnings
 
 import pydantic_ai as ai
 import pytest
 from pydantic_ai.capabilities import Hooks, ModelFallback
 from pydantic_ai.exceptions import ModelUnavailableError
+from pydantic_ai.models.function import FunctionModel
 
 from snakepit import AsyncSession, workflow
+from snakepit.integrations.pydantic_ai import SnakepitSteps
 from tests.frameworks.agent_stage import World, emit_text, refusal
 
 DAY = 86400
@@ -103,3 +106,55 @@ def test_without_a_fallback_the_step_retries(world, capabilities, statuses, outp
             stage.client.run_jobs(advance_s=60)
         assert stage.result(job) == output
     assert len(world.events) == len(statuses) + (output == "first: Go")
+
+
+def switch_forever(model):
+    def switch(_ctx, *, request_context, error):
+        raise ai.RetryModelRequest(model)
+
+    return Hooks(model_request_error=switch)
+
+
+def ask_again(_ctx, *, request_context, error):
+    raise ai.ModelRetry("again")
+
+
+LIMITED = refusal(429, 1)
+CUT_OFF = {"text": "cut", "finish_reason": "length"}
+HALF = {"text": "half ", "state": "suspended"}
+
+
+@pytest.mark.parametrize(
+    ("first", "spare", "capability", "output"),
+    [
+        ([LIMITED, HALF, "ok"], [LIMITED], ModelFallback, "half ok"),
+        ([HALF, LIMITED, "ok"], [], ModelFallback, "half ok"),
+        ([LIMITED, CUT_OFF], [LIMITED, "ok"], ModelFallback, "ok"),
+        ([LIMITED, "ok"], [CUT_OFF], ModelFallback, "ok"),
+        ([LIMITED, "ok"], [ai.UserError("unsupported")], ModelFallback, "ok"),
+        ([LIMITED, "ok"], [LIMITED] * 99, switch_forever, "ok"),
+        ([refusal(503), "ok"], [], lambda _: Hooks(model_request_error=ask_again), "ok"),
+    ],
+)
+def test_waiting_combines_with_continuations_rejections_and_hooks(first, spare, capability, output):
+    def model(script):
+        remaining = list(script)
+
+        async def respond(*_):
+            answer = remaining.pop(0)
+            if isinstance(answer, Exception):
+                raise copy.copy(answer)
+            fields = {"text": answer} if isinstance(answer, str) else dict(answer)
+            return ai.ModelResponse([ai.TextPart(fields.pop("text"))], **fields)
+
+        # Like one model with two API keys.
+        return FunctionModel(respond, model_name="same")
+
+    agent = ai.Agent(model(first), name="agent", capabilities=[SnakepitSteps(), capability(model(spare))])
+
+    @workflow
+    async def run() -> str:
+        return (await agent.run("Go")).output
+
+    with World().stage(run) as stage:
+        assert stage.result(stage.submit("run")) == output

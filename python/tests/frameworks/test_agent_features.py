@@ -182,6 +182,16 @@ async def unmarked_delegation(world):
     return await delegation_with(world, None)
 
 
+@feature(advice="sub-agent without steps.*SnakepitSteps")
+async def sub_agent_without_steps(world):
+    async def delegate() -> str:
+        return (await ai.Agent(world.model("clerk")).run("Help")).output
+
+    return await world.agent("lead", [("delegate", {})], tools=[ai.Tool(delegate, metadata=DELEGATES)]).run(
+        "Go"
+    )
+
+
 @feature(advice="sub-agent inside the step output.*run it from the workflow")
 async def hand_off_in_an_output_function(world):
     async def route() -> str:

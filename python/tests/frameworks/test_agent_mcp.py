@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -61,6 +62,19 @@ def test_a_run_has_one_process_and_a_replay_has_none(ledger):
         assert stage.result(job) == "banker: {'paid': 'eve'}"
         assert world.journal(job) == ["list tools", "model", *["tool pay"] * 2, "model", "tool pay", "model"]
     assert (len(ledger.lines("pid")), sorted(ledger.lines("pay"))) == (1, ["ann", "bob", "eve"])
+
+
+def test_a_server_that_has_died_is_started_again(ledger):
+    world = World()
+    world.hooks["banker 0"] = lambda: os.kill(int(ledger.lines("pid")[0]), signal.SIGKILL)
+
+    @workflow(retries=1)
+    async def run() -> None:
+        await world.agent("banker", pay("ann"), pay("bob"), toolsets=[over_stdio()]).run("Go")
+
+    with world.stage(run) as stage:
+        stage.result(stage.submit("run"))
+    assert "bob" in ledger.lines("pay")
 
 
 @pytest.mark.parametrize("source", ["prefixed", "factory", "uncached"])

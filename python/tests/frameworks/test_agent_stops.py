@@ -149,8 +149,72 @@ def test_a_run_in_another_task_is_cancelled_once(world, arrangement, waits_in):
     assert "lead 1" not in world.events
 
 
+@pytest.mark.parametrize("is_main", [False, True])
+def test_another_task_cannot_put_the_end_off_with_more_steps(world, is_main):
+    agent = world.agent("lead", send("ann"))
+    world.hooks["lead 0"] = world.stop_and_hang
+
+    @step
+    async def heartbeat() -> None:
+        await asyncio.sleep(0.01)
+
+    async def beat(is_done):
+        for _ in range(1000):
+            if is_done():
+                return
+            await heartbeat()
+        raise AssertionError("the run hasn't ended")
+
+    async def function(_):
+        ended = []
+        task = asyncio.create_task(beat(lambda: ended) if is_main else agent.run("Go"))
+        try:
+            await (agent.run("Go") if is_main else beat(task.done))
+        finally:
+            ended.append(True)
+            await task
+
+    if is_main:
+        assert run_until_stopped(world, function) == ["lead 0"]
+        return
+
+    @workflow
+    async def run() -> None:
+        await function(None)
+
+    with world.stage(run) as stage:
+        assert stage.ended(stage.submit("run")) == "cancelled"
+    assert world.events == ["lead 0"]
+
+
+def test_a_job_is_suspended_while_a_stop_waits_for_a_tool(world):
+    has_failed = asyncio.Event()
+
+    def fail_once():
+        del world.hooks["send ann"]
+        has_failed.set()
+        raise ConnectionError
+
+    async def stop_later():
+        await has_failed.wait()
+        await world.stop_and_hang()
+
+    world.hooks |= {"send ann": fail_once, "other 0": stop_later}
+
+    @workflow(retries=1, retry_delay_s=DAY)
+    async def run() -> None:
+        await asyncio.gather(world.agent("lead", send("ann")).run("Go"), world.agent("other").run("Go"))
+
+    with world.stage(run) as stage:
+        job = stage.suspended(stage.submit("run"))
+        stage.client.run_jobs(advance_s=DAY + 1)
+        assert stage.ended(job) == "cancelled"
+    assert sorted(world.events) == ["lead 0", "other 0", "send ann", "send ann"]
+
+
 def test_a_run_after_the_workflow_has_read_the_stop_is_cleanup(world):
     agent = world.agent("lead", send("ann"))
+    world.fail("lead 0", refusal(429, 1))
 
     @step
     async def stop() -> None:

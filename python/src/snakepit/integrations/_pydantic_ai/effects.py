@@ -187,9 +187,12 @@ def has_output_validators(ctx: ai.RunContext[Any]) -> bool:
     return bool(getattr(ctx.agent, "_output_validators", True))
 
 
-def has_model_error_hooks(ctx: ai.RunContext[Any]) -> bool:
-    """Whether a capability of the run may recover from a model's error."""
-    return ctx.root_capability is not None and ctx.root_capability._has_on_model_request_error
+def with_model_error_hooks(ctx: ai.RunContext[Any]) -> list[Any]:
+    """The capabilities of the run that may recover from a model's error."""
+    present: list[Any] = []
+    if ctx.root_capability is not None:
+        ctx.root_capability.apply(present.append)
+    return [it for it in present if it._has_on_model_request_error]
 
 
 def has_concurrency_limit(agent: object) -> bool:

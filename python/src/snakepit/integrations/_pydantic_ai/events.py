@@ -13,7 +13,7 @@ from typing import Any, Final
 import pydantic_ai as ai
 from pydantic_ai.capabilities import AbstractCapability, ProcessEventStream
 
-from snakepit._running import workflow_body
+from snakepit._running import warn_once, workflow_body
 from snakepit._tools._until_stopped import close_async
 from snakepit.integrations._pydantic_ai import effects, runs
 from snakepit.worker._jobs._steps import step
@@ -75,7 +75,11 @@ async def forward_emitted(handler: Handler | None, ctx: ai.RunContext[Any]) -> A
 
     async def forward() -> None:
         while (event := await queue.get()) is not None:
-            await handler(ctx, _chain(event))
+            try:
+                await handler(ctx, _chain(event))
+            except Exception as error:
+                # Failing the step would repeat its tool.
+                warn_once(f"an event_stream_handler raised {type(error).__name__} for a tool's own event")
 
     effects.redirect_events(ctx, queue.put_nowait)
     task = asyncio.create_task(forward())

@@ -22,6 +22,8 @@ from snakepit.integrations._pydantic_ai import effects, outcomes, runs, telemetr
 from snakepit.worker._workflows._model import OWN_BRANCH
 
 _MODULE: Final = "pydantic_ai.mcp"
+# The code of MCP's error, which pydantic-ai passes on to the model.
+_CONNECTION_CLOSED: Final = -32000
 
 
 def watch() -> None:
@@ -161,7 +163,8 @@ class _Server(ai.WrapperToolset[Any]):
             yield
         except Exception as error:
             # The session may be broken, so the next try gets a new one.
-            if not isinstance(error, outcomes.SIGNALS):
+            is_closed = getattr(error.__cause__, "code", None) == _CONNECTION_CLOSED
+            if is_closed or not isinstance(error, outcomes.SIGNALS):
                 with contextlib.suppress(Exception):
                     await self._close()
             raise

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple
 
 import pydantic_ai as ai
 from pydantic_ai import models
@@ -20,17 +20,19 @@ from snakepit._running import workflow_step
 from snakepit._tools._durable import mark_final
 from snakepit.integrations._pydantic_ai import effects, messages, outcomes, runs, telemetry
 from snakepit.integrations._pydantic_ai.events import Handler
-from snakepit.worker._workflows._step_session import StepSession
 
 Send = Callable[[], Awaitable[Any]]
 
 _MODEL_ERRORS: Final = (ai.ModelAPIError, ai.FallbackExceptionGroup)
-# The attribute of an error that a step has left to the agent without retrying: whether it is transient.
+# The attribute of an error that a step has left to the agent: whether to wait for that model later.
 # Steps of earlier releases have used up their retries instead.
 _IS_TRANSIENT: Final = "snakepit_is_transient"
+# A hook may never give up.
+_DEFERRALS_MAX: Final = 32
 
 
 class _Failure(NamedTuple):
+    model: models.Model
     send: Send
     error: Exception
 
@@ -38,52 +40,74 @@ class _Failure(NamedTuple):
 class Request:
     """One request of a run, with its attempts on any number of models."""
 
-    def __init__(self, ctx: ai.RunContext[Any], handler: Handler | None) -> None:
+    def __init__(self, ctx: ai.RunContext[Any], handler: Handler | None, *, has_error_hooks: bool) -> None:
         # The messages can't identify it, because they have fresh timestamps in each replay.
         self._position = [ctx.agent and ctx.agent.name, ctx.prompt, ctx.run_step]
         self._listen = None if handler is None else functools.partial(_stream, handler, effects.isolated(ctx))
-        self._defers_errors = effects.has_model_error_hooks(ctx)
-        # By model name: the latest transient failures.
-        self._failures: dict[str, _Failure] = {}
-        self._has_just_failed = False
+        self._deferrals_left = _DEFERRALS_MAX if has_error_hooks else 0
+        # The latest transient failure of each model, by its identity.
+        self._failures: dict[int, _Failure] = {}
+        # The model that has answered, which must also continue a suspended response.
+        self._author: models.Model | None = None
         self._has_run = False
 
+    @property
+    def may_recover(self) -> bool:
+        """Whether some model has failed for a reason that may pass."""
+        return bool(self._failures)
+
+    def stop_deferring(self) -> None:
+        """Note that the agent has given up, so that its next attempt waits."""
+        self._deferrals_left = 0
+
     async def ask(self, model: models.Model, arguments: tuple[Any, ...]) -> Any:
-        """Get a response from one model."""
+        """Get a response for one attempt of the agent."""
+        is_continuation = getattr(arguments[0][-1], "state", None) == "suspended"
+        if is_continuation:
+            model = self._author or model
+        self._author = model
         send: Send = functools.partial(model.request, *arguments)
         if self._listen is not None:
             send = functools.partial(self._listen, model, arguments)
-        if self._defers_errors:
-            return await self._try_once(f"{model.model_id} {model.base_url}", send)
-        return await self._respond(functools.partial(_with_retries, send))
-
-    def may_recover_from(self, error: Exception) -> bool:
-        """Whether `wait_for_any` may help, after the agent has given up with this error."""
-        is_from_models = self._has_just_failed or isinstance(error, ai.FallbackExceptionGroup)
-        return is_from_models and bool(self._failures)
+        # Another attempt would lose the beginning of a continued response.
+        if not is_continuation and self._deferrals_left:
+            self._deferrals_left -= 1
+            return await self._try_once(model, send)
+        if not is_continuation and self._failures:
+            return await self.wait_for_any()
+        return self._load(await self.step("model", functools.partial(_dump, _with_retries, send)))
 
     async def wait_for_any(self) -> Any:
-        """Get a response from the first model that recovers."""
-        failures = list(self._failures.values())
+        """Get a response from the first model that recovers. It no longer counts as failed."""
+        failures, self._failures = list(self._failures.values()), {}
         # If the models have only just failed, the first try just reports that, and so begins the pause.
         recent = [it.error for it in failures] if self._has_run else []
 
         async def ask_each() -> Any:
             errors = recent.copy()
             recent.clear()
-            for failure in () if errors else failures:
+            for index, failure in enumerate(() if errors else failures):
                 try:
-                    return await failure.send()
+                    return [index, messages.dump([await failure.send()])]
                 except _MODEL_ERRORS as error:
                     errors.append(error)
-                    cast("StepSession", workflow_step.get()).discard_parts()
+                if (step := workflow_step.get()) is not None:
+                    step.discard_parts()
                 if runs.is_ending():
                     break
             # The model that recovers first decides on the pause.
             errors.sort(key=lambda error: getattr(error, "retry_after", None) or 0)
             raise errors[0] if len(errors) == 1 else ai.FallbackExceptionGroup("All models failed", errors)
 
-        return await self._respond(functools.partial(_with_retries, ask_each))
+        answered, stored = await self.step("model", functools.partial(_with_retries, ask_each))
+        for index, failure in enumerate(failures):
+            if index == answered:
+                self._author = failure.model
+            else:
+                self._failures[id(_unwrapped(failure.model))] = failure
+        response = self._load(stored)
+        self._has_run = False
+        return response
 
     async def step(self, name: str, send: Send) -> Any:
         """Run a step that a stop interrupts."""
@@ -99,35 +123,23 @@ class Request:
         finally:
             telemetry.report_step(has_run=self._has_run)
 
-    async def _respond(self, send: Send) -> Any:
-        async def dumped() -> Any:
-            return messages.dump([await send()])
-
-        [response] = messages.load(await self.step("model", dumped))
+    def _load(self, stored: Any) -> Any:
+        [response] = messages.load(stored)
         if not self._has_run and isinstance(response, ai.ModelResponse):
             telemetry.discount(response)
         return response
 
-    async def _try_once(self, model: str, send: Send) -> Any:
-        async def once() -> Any:
-            try:
-                return await send()
-            except _MODEL_ERRORS as error:
-                vars(error)[_IS_TRANSIENT] = outcomes.is_transient(error)
-                mark_final(error)
-                raise
-
-        self._has_just_failed = False
+    async def _try_once(self, model: models.Model, send: Send) -> Any:
+        self._failures.pop(id(_unwrapped(model)), None)
         try:
-            return await self._respond(once)
+            return self._load(await self.step("model", functools.partial(_dump, _without_retries, send)))
         except Exception as error:
-            self._has_just_failed = True
             is_transient = vars(error).pop(_IS_TRANSIENT, None)
             if is_transient is None:
                 self._failures.clear()
             elif is_transient:
                 del vars(error)["retry"]
-                self._failures[model] = _Failure(send, error)
+                self._failures[id(_unwrapped(model))] = _Failure(model, send, error)
             raise
 
 
@@ -160,6 +172,25 @@ class RecordedModel(WrapperModel):
         """Run or replay the step `count tokens`."""
         count = functools.partial(self.wrapped.count_tokens, *positional, **named)
         return await self._request.step("count tokens", functools.partial(_with_retries, count))
+
+
+def _unwrapped(model: models.Model) -> models.Model:
+    return _unwrapped(model.wrapped) if isinstance(model, WrapperModel) else model
+
+
+async def _dump(policy: Callable[[Send], Awaitable[Any]], send: Send) -> Any:
+    return messages.dump([await policy(send)])
+
+
+async def _without_retries(send: Send) -> Any:
+    try:
+        return await send()
+    except Exception as error:
+        is_from_model = isinstance(error, _MODEL_ERRORS)
+        vars(error)[_IS_TRANSIENT] = is_from_model and outcomes.is_transient(error)
+        if is_from_model:
+            mark_final(error)
+        raise
 
 
 async def _with_retries(send: Send) -> Any:

@@ -19,18 +19,18 @@ from snakepit.integrations._pydantic_ai.effects import has_concurrency_limit
 from snakepit.integrations._pydantic_ai.fidelity import warn_early
 from snakepit.worker._jobs._hazards import warn_of_loss
 from snakepit.worker._jobs._steps import Step
+from snakepit.worker._workflows._stop_scopes import current_scope
 
 if TYPE_CHECKING:
     from snakepit.worker._calls._invocation import Invocation
     from snakepit.worker._workflows._body import Body
-    from snakepit.worker._workflows._stop_scopes import StopScope
+    from snakepit.worker._workflows._model import StepCall
 
 # The key in a tool's metadata that makes it run in the workflow's function.
 DELEGATES: Final = "snakepit_delegates"
 
 # The name of the step whose tool or output code is running.
 calling_step: Final = ContextVar("snakepit_agent_step", default="")
-_stop_scope: Final[ContextVar[StopScope | None]] = ContextVar("snakepit_agent_stop_scope", default=None)
 
 
 def watch(has_steps: Callable[[Any, Any], bool]) -> None:
@@ -47,6 +47,11 @@ def watch(has_steps: Callable[[Any, Any], bool]) -> None:
         run = start(agent, *positional, **named)
         if workflow_body.get() is None:
             return run
+        if current_scope.get() is not None and not has_steps(agent, named.get("capabilities")):
+            _warn(
+                "runs a sub-agent without steps, whose requests and tools run again in every replay; "
+                "hint: create it with capabilities=[SnakepitSteps()]"
+            )
         if has_concurrency_limit(agent):
             _warn(
                 "runs an agent with max_concurrency, which blocks a job that has to wait for another one; "
@@ -66,14 +71,21 @@ async def call_step(
     function: Callable[..., Any], name: str, *arguments: Any, on_stop: Literal["interrupt", "skip"]
 ) -> Any:
     """Run a step of the current run. After a stop, it doesn't begin, and may also be interrupted."""
-    scope = _stop_scope.get()
-    guard = None if scope is None else functools.partial(scope.guard, interrupts=on_stop == "interrupt")
+    scope = current_scope.get()
+    guard = (
+        _run_in_full if scope is None else functools.partial(scope.guard, interrupts=on_stop == "interrupt")
+    )
     return await body().call_step_async(_step(function, name), arguments, {}, guard)
+
+
+def _run_in_full(step: StepCall) -> None:
+    """A workflow that has only read a stop still gets it at its next wait, but not during a 429."""
+    step.stop_ends_pause = False
 
 
 def is_ending() -> bool:
     """In a step: whether a stop is about to end the current run."""
-    return (scope := _stop_scope.get()) is not None and scope.is_ending
+    return (scope := current_scope.get()) is not None and scope.is_ending
 
 
 def has_begun(function: Callable[..., Any], name: str, *arguments: Any) -> bool:
@@ -88,15 +100,9 @@ def _step(function: Callable[..., Any], name: str) -> Step:
 @contextlib.asynccontextmanager
 async def _stoppable(self: object, run: Any) -> AsyncIterator[Any]:  # noqa: ARG001
     """To infer an agent's name, pydantic-ai skips the frames in which `self` is that agent."""
-    outer = _stop_scope.get()
-    with body().stop_scope(outer) as scope:
-        _stop_scope.set(scope)
-        try:
-            async with run as entered:
-                yield entered
-        finally:
-            # A generator that holds the run may be closed in another context, where `reset` would fail.
-            _stop_scope.set(outer)
+    with body().stop_scope():
+        async with run as entered:
+            yield entered
 
 
 def _warn_of_sub_agent(step: str) -> None:

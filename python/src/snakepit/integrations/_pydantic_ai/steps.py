@@ -38,7 +38,7 @@ from snakepit.integrations._pydantic_ai.effects import (
 from snakepit.integrations._pydantic_ai.events import EventSteps
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
 from snakepit.integrations._pydantic_ai.runs import calling_step
-from snakepit.integrations._pydantic_ai.workflow import WorkflowSteps, is_recorded
+from snakepit.integrations._pydantic_ai.workflow import LastResort, WorkflowSteps, is_recorded
 from snakepit.worker._calls._step_runs import mark_tool
 from snakepit.worker._jobs._steps import step
 from snakepit.worker._workflows._model import OWN_BRANCH
@@ -88,7 +88,8 @@ class SnakepitSteps(AbstractCapability[Any]):
         handler = self.event_stream_handler
         if (body := workflow_body.get()) is not None:
             require_private_names()
-            parts = [telemetry.QuietReplays(), self, WorkflowSteps(handler)]
+            steps = WorkflowSteps(handler)
+            parts = [telemetry.QuietReplays(), LastResort(steps), self, steps]
             # A job that began without the handler gets only the models' events, which add no steps.
             if handler is not None and body.changed(f"{OWN_BRANCH}event steps"):
                 parts.append(EventSteps(handler, is_live=lambda: False))

@@ -10,7 +10,7 @@ import copy
 import dataclasses
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import pydantic_ai as ai
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
@@ -30,7 +30,7 @@ is_recorded: Final = ContextVar("snakepit_agent_is_recorded", default=False)
 class WorkflowSteps(AbstractCapability[Any]):
     """What `SnakepitSteps` adds to one run in a workflow."""
 
-    _request: Request
+    request: Request
 
     def __init__(self, handler: events.Handler | None) -> None:
         self._handler = handler
@@ -52,21 +52,23 @@ class WorkflowSteps(AbstractCapability[Any]):
         if request_context.streaming and self._handler is None:
             hint = "use agent.run, and pass your handler to SnakepitSteps(event_stream_handler=…)"
             cannot_replay("only a step can read a model's stream", hint=hint)
-        self._request = Request(ctx, self._handler)
-        try:
-            return await handler(request_context)
-        except Exception as error:
-            if ctx.root_capability is None or not self._request.may_recover_from(error):
-                raise
-        # The handler can be called only once, but the hooks that check responses must see this one too.
-        response = await self._request.wait_for_any()
-        return await ctx.root_capability.after_model_request(
-            ctx, request_context=request_context, response=response
-        )
+        has_hooks = any(not isinstance(it, LastResort) for it in effects.with_model_error_hooks(ctx))
+        request = self.request = Request(ctx, self._handler, has_error_hooks=has_hooks)
+        root: Any = ctx.root_capability
+        attempt = handler(request_context)
+        while True:
+            try:
+                return await attempt
+            except ai.FallbackExceptionGroup:
+                # The last model's response was rejected, which `LastResort` doesn't see.
+                if not request.may_recover:
+                    raise
+            response = await request.wait_for_any()
+            attempt = root.after_model_request(ctx, request_context=request_context, response=response)
 
     def get_wrapper_model(self, model: Model) -> Model:
         """Make each request a step."""
-        return RecordedModel(model, self._request)
+        return RecordedModel(model, self.request)
 
     def get_wrapper_toolset(self, toolset: ai.AbstractToolset[Any]) -> ai.AbstractToolset[Any]:
         """Make each tool call a step."""
@@ -95,6 +97,31 @@ class WorkflowSteps(AbstractCapability[Any]):
         if "usage" in extras:
             vars(ctx.usage).update(vars(extras["usage"]))
         return outcomes.deliver(outcome, value)
+
+
+class LastResort(AbstractCapability[Any]):
+    """Gets a model's error after all of the agent's own hooks."""
+
+    def __init__(self, steps: WorkflowSteps) -> None:
+        self._steps = steps
+
+    def get_ordering(self) -> CapabilityOrdering:
+        """Error hooks run from the inside out."""
+        return CapabilityOrdering(position="outermost")
+
+    async def on_model_request_error(
+        self,
+        ctx: ai.RunContext[Any],  # noqa: ARG002
+        *,
+        request_context: Any,  # noqa: ARG002
+        error: Exception,
+    ) -> NoReturn:
+        """Make another attempt, which waits for a model, unless a hook has decided how the run goes on."""
+        request = self._steps.request
+        if not request.may_recover or isinstance(error, ai.ModelRetry | ai.UsageLimitExceeded):
+            raise error
+        request.stop_deferring()
+        raise ai.RetryModelRequest
 
 
 @dataclasses.dataclass

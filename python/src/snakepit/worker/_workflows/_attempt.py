@@ -172,7 +172,7 @@ class Attempt:
             if inspect.isawaitable(value):
                 value = ReplayLoop(engine, body.call_on_thread).run(_await(value))
         except asyncio.CancelledError as error:
-            if engine.is_stopped:
+            if engine.is_stopped or engine.has_ended_scopes:
                 raise
             raise RuntimeError("the workflow has raised CancelledError, but nobody stopped it") from error
         except Exception as error:

@@ -32,7 +32,7 @@ from snakepit.worker._workflows._outcomes import Plan, canonical
 from snakepit.worker._workflows._requests import Requests, arguments_of, plain
 from snakepit.worker._workflows._resources import Resources
 from snakepit.worker._workflows._step_calls import step_call
-from snakepit.worker._workflows._stop_scopes import StopScope
+from snakepit.worker._workflows._stop_scopes import StopScope, current_scope
 
 # Its request is a function that makes a `Plan`. It passes through the session's transport, which knows
 # whether the caller is async, and comes back to `send` or `send_async`.
@@ -101,7 +101,7 @@ class Body:
         named: dict[str, Any],
         guard: Callable[[StepCall], None] | None = None,
     ) -> Any:
-        """Run or replay a step, while other tasks continue. `guard` is that of a `StopScope`."""
+        """Run or replay a step, while other tasks continue. `guard` may adapt it to a stop."""
         plan = self._plan_step(step, positional, named, is_threaded=True)
         if guard is not None:
             guard(cast("StepCall", plan.operation))
@@ -113,22 +113,27 @@ class Body:
         return self._engine.has_begun(step_call(step, positional, {}, is_threaded=True))
 
     @contextlib.contextmanager
-    def stop_scope(self, outer: StopScope | None) -> Iterator[StopScope | None]:
-        """A scope for the block. None if the block is cleanup, because the function knows of a stop."""
-        engine = self._engine
-        if self._stop_request is None or (engine.knows_stop and (outer is None or outer.state != "open")):
-            # A library would take the cancellation that has led to this cleanup for a new one.
-            while engine.has_ended_scopes and (task := asyncio.current_task()) and task.cancelling():
-                task.uncancel()
-            yield None
-            return
-        scope = StopScope(self._stop_request)
-        engine.stop_scopes[scope] = None
+    def stop_scope(self) -> Iterator[None]:
+        """Set `current_scope` for the block. It is None in cleanup, when the caller knows of the stop."""
+        engine, outer = self._engine, current_scope.get()
+        task = cast("asyncio.Task[Any]", asyncio.current_task())
+        was_cancelled = engine.has_ended_scopes and task.cancelling() > 0
+        is_cleanup = (engine.knows_stop or was_cancelled) and (outer is None or outer.state != "open")
+        scope = None if is_cleanup or self._stop_request is None else StopScope(self._stop_request)
+        if scope is not None:
+            engine.stop_scopes[scope] = None
+        # A library would take the cancellation that has led to this cleanup for a new one.
+        while is_cleanup and was_cancelled and task.uncancel():
+            pass
+        current_scope.set(scope)
         try:
-            yield scope
+            yield
         finally:
-            scope.state = "left"
-            del engine.stop_scopes[scope]
+            # A generator that holds the block may be closed in another context, where `reset` would fail.
+            current_scope.set(outer)
+            if scope is not None:
+                scope.state = "left"
+                del engine.stop_scopes[scope]
 
     def call_on_thread(self, call: functools.partial[Any]) -> Coroutine[Any, Any, Any] | None:
         """What `asyncio.to_thread` awaits; None unless the function is a sync step."""

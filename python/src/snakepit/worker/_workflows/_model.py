@@ -20,7 +20,7 @@ Kind = Literal["session", "step", "relay", "timer", "signal", "ask", "jobs"]
 RUNS_CODE: Final = ("step", "relay")
 WAITS_FOR: Final = {"timer": "a timer", "signal": "a variable", "ask": "an answer", "jobs": "other jobs"}
 NEVER: Final = 2**63
-# The option of a stop entry that ends the open `StopScope`s. Workers before 0.10.0 have none.
+# The option of a stop or a start that ends the open `StopScope`s. Workers before 0.10.0 have none.
 ENDS_SCOPES: Final = "ends scopes"
 # The prefix of the names that Snakepit itself passes to `changed`. Programs can't remove those calls.
 OWN_BRANCH: Final = "snakepit: "
@@ -222,8 +222,9 @@ class StepCall(Operation):
     code: StepCode
     retries: int = 0
     retry_delay_ms: int = 1000
-    # See `StopScope`: whether a stop ends it between tries too, and whether its try only awaits that.
-    ends_on_stop: bool = False
+    # Whether a stop ends it between two tries. By default, it does if the step is polling.
+    stop_ends_pause: bool | None = None
+    # Whether its try only waits to be cancelled. See `StopScope`.
     is_parked: bool = False
 
     # The engine sets the rest. Its latest failed try, and whether that was in this attempt.

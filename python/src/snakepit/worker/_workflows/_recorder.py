@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator
 from typing import Final, NoReturn
 
 from snakepit._running import warn_once
@@ -35,6 +35,7 @@ from snakepit.worker._workflows._model import (
     describe,
 )
 from snakepit.worker._workflows._pending import Pending, first, select
+from snakepit.worker._workflows._stop_scopes import StopScope, is_overtaking
 
 # How often waits are polled during an attempt. A suspended job is woken instead.
 POLL_INTERVAL_MS: Final = 200
@@ -61,7 +62,9 @@ class Recorder:
         guess: Guess,
         check_open: Callable[[], None],
         is_leaving: Callable[[], bool],
+        scopes: Collection[StopScope],
     ) -> None:
+        self._scopes = scopes
         self._guess = guess
         self._history = history
         self._remainder = remainder
@@ -75,6 +78,8 @@ class Recorder:
         self._is_first = not remainder.entries
         self._resumed_ms = remainder.resumed_ms if remainder.entries else 0
         self._running_steps: set[StepCall] = set()
+        # The running steps that were parked when this round of `next_entry` began.
+        self._parked_steps: set[StepCall] = set()
         self._finished_steps: dict[StepCall, Outcome] = {}
         self._poll: Poll | None = None
         self.cursors = dict(history.cursors)
@@ -94,6 +99,8 @@ class Recorder:
         """Work until there is an entry to deliver. Raises `Abort` to suspend the job."""
         while True:
             self._check_open()
+            if self._scopes or self._parked_steps:
+                self._note_parked_steps()
             entry = self._record_change(blocker) or self._record_finished_step(blocker)
             try:
                 entry = entry or self._record_event(blocker)
@@ -107,6 +114,13 @@ class Recorder:
                 return entry
             self._launch_due_steps(blocker)
             self._wait(blocker)
+
+    def _note_parked_steps(self) -> None:
+        parked = {step for step in self._running_steps if step.is_parked and not step.is_cancelled}
+        if parked - self._parked_steps:
+            # The next one has the stop.
+            self.forget_poll()
+        self._parked_steps = parked
 
     def _record_change(self, blocker: Operation | None) -> Entry | None:
         while (operation := first(self._pending.changed, blocker)) is not None:
@@ -134,6 +148,10 @@ class Recorder:
         start = Entry("start", options=operation.options)
         if isinstance(operation, Wait):
             start.deadline_ms = min(NEVER, self._journal.now_ms() + operation.timeout_ms)
+        elif self._scopes and isinstance(operation, StepCall) and operation.kind == "step":
+            busy_steps = self._busy_steps(None, self._journal.now_ms())
+            if is_overtaking(operation, self._scopes, busy_steps):
+                start.options = [ENDS_SCOPES]
         if operation.inputs is not None:
             start.digests = operation.inputs.digests()
             if (key := self._remainder.take_key(operation)) != operation.key:
@@ -206,12 +224,7 @@ class Recorder:
             return None
         now_ms = self._journal.now_ms()
         waits = list(select(self._pending.waits, blocker))
-        idle_steps = select(self._pending.idle_steps, blocker)
-        is_busy = (
-            bool(self._finished_steps)
-            or not all(step.is_parked for step in self._running_steps)
-            or not all(self._can_interrupt(step, now_ms) for step in idle_steps)
-        )
+        is_busy = self._has_active_steps() or any(self._busy_steps(blocker, now_ms))
         if is_busy and all(wait.condition is None and wait.due_ms > now_ms for wait in waits):
             return None
         poll = self._fresh_poll(waits)
@@ -232,13 +245,22 @@ class Recorder:
         return min(endings, key=lambda ending: ending[0])
 
     def _has_active_steps(self) -> bool:
-        return bool(self._running_steps or self._finished_steps)
+        return len(self._running_steps) > len(self._parked_steps) or bool(self._finished_steps)
+
+    def _busy_steps(self, blocker: Operation | None, now_ms: int) -> Iterator[StepCall]:
+        """The steps that a stop waits for."""
+        yield from self._running_steps - self._parked_steps
+        yield from self._finished_steps
+        yield from (
+            it for it in select(self._pending.idle_steps, blocker) if not self._can_interrupt(it, now_ms)
+        )
 
     def _can_interrupt(self, step: StepCall, now_ms: int) -> bool:
         """Whether a stop can end a step, because it is certainly pausing between two polls or requests."""
         is_pausing = step.has_just_failed or step.due_ms > now_ms
         gets_cancellation = step.wake is not None or not self.is_async
-        may_end = step.retry is not None and (step.retry.is_polling or step.ends_on_stop)
+        is_polling = step.retry is not None and step.retry.is_polling
+        may_end = is_polling if step.stop_ends_pause is None else step.stop_ends_pause
         return may_end and is_pausing and gets_cancellation
 
     def _fresh_poll(self, waits: list[Wait]) -> Poll:
@@ -299,6 +321,7 @@ class Recorder:
     def _collect(self, timeout_ms: int) -> None:
         for step, outcome in self._steps.collect(timeout_ms):
             self._running_steps.remove(step)
+            self._parked_steps.discard(step)
             self._finished_steps[step] = outcome
 
     def _suspend(self, awaited: list[Wait | StepCall], poll: Poll, due_ms: int) -> NoReturn:

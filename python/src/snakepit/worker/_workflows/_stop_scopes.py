@@ -2,13 +2,17 @@
 
 The steps of such a loop are *parked* once a stop is requested: they do nothing more, and the stop doesn't
 wait for them. Its entry then cancels them like any wait, so older workers can replay the journal.
+
+Other tasks can put that entry off forever, by going from step to step too. So the start of such a step ends
+the scopes, once their own steps have finished.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import ContextVar
 from typing import Any, Final, Literal, cast
 
 from snakepit._running import StopRequest
@@ -23,8 +27,8 @@ class StopScope:
 
     def __init__(self, request: StopRequest) -> None:
         self._request = request
-        self._task = cast("asyncio.Task[Any]", asyncio.current_task())
-        self._earlier_cancels = self._task.cancelling()
+        self.task = cast("asyncio.Task[Any]", asyncio.current_task())
+        self._earlier_cancels = self.task.cancelling()
         # A stop that an older worker has recorded leaves the scope `exempt`.
         self.state: Literal["open", "stopped", "exempt", "left"] = "open"
 
@@ -35,8 +39,8 @@ class StopScope:
 
     def cancel(self) -> None:
         """Cancel the task, unless it has left the scope, or the main task's cancellation has reached it."""
-        if self.state == "stopped" and self._task.cancelling() <= self._earlier_cancels:
-            self._task.cancel()
+        if self.state == "stopped" and self.task.cancelling() <= self._earlier_cancels:
+            self.task.cancel()
 
     def guard(self, step: StepCall, *, interrupts: bool) -> None:
         """Keep a new async step from beginning after a stop. With `interrupts`, also end it while it runs."""
@@ -45,7 +49,7 @@ class StopScope:
         if self.state != "open":
             return
         function = step.code.function
-        step.ends_on_stop = interrupts
+        step.stop_ends_pause = interrupts or None
         # A start from before the request may have had effects in an earlier attempt, so that step finishes.
         step.options = [_AFTER_STOP] if self._request.is_set else []
 
@@ -87,6 +91,19 @@ class StopScope:
         finally:
             due.clear()
             self._request.listeners.remove(listener)
+
+
+current_scope: Final[ContextVar[StopScope | None]] = ContextVar("snakepit_stop_scope", default=None)
+
+
+def is_overtaking(step: StepCall, scopes: Iterable[StopScope], busy_steps: Iterable[StepCall]) -> bool:
+    """Whether a new step is outside the scopes that are ending, and those only wait for the stop."""
+    return any(scope.is_ending for scope in scopes) and not any(map(_is_inside, (step, *busy_steps)))
+
+
+def _is_inside(step: StepCall) -> bool:
+    scope = step.code.context.get(current_scope)
+    return scope is not None and scope.state == "open"
 
 
 async def _park(step: StepCall) -> None:

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use snakepit_client::{ClientOptions, Registration};
-use snakepit_cluster_tests::command::{output_of, text};
+use snakepit_cluster_tests::command::{fail, output_of, text};
 use snakepit_cluster_tests::settings::quoted;
 use snakepit_cluster_tests::{Cluster, Spec, eventually};
 
@@ -142,7 +142,20 @@ async fn an_archive_that_lacks_dropped_events_is_reported() {
     .await;
     cluster.succeed(&["var", "set", "x", "still", "-s", "old"]);
     cluster.succeed(&["var", "get", "x", "-s", "old"]);
+    let copy = dir.path().join("copy");
+    let refusal = fail(cluster.command(&["backup", text(&copy)]), 3);
+    assert!(
+        refusal.contains("only in the archive") && !refusal.contains("lost"),
+        "{refusal}"
+    );
+    // Only a folder that is there shows that its files are gone.
+    fs::create_dir(&folder).unwrap();
+    let (_, notes) = cluster.succeed(&["backup", text(&copy)]);
+    assert!(notes.contains("has lost events"), "{notes}");
+    cluster.node(1).stop();
+    fs::remove_dir_all(&folder).unwrap();
     fs::rename(&away, &folder).unwrap();
+    cluster.restart(&[1]).await;
     wait_until_dropped(&cluster, end).await;
     assert_eq!(past(&cluster, 1)[1], before[1]);
 

@@ -209,9 +209,13 @@ impl Remote {
         let dropped = self.source.status.dropped_position;
         let is_dropped = position <= dropped;
         // Clients would retry until their timeout. The hash of the last lost event is known.
-        if self.is_lost(position, position + 1) || (is_dropped && self.is_archive_down.get()) {
-            let message = format!("the node cannot read event {position} from its archive");
-            return Err(io::Error::new(ErrorKind::NotFound, message));
+        let unreadable = || format!("the node cannot read event {position} from its archive");
+        if self.is_lost(position, position + 1) {
+            return Err(io::Error::new(ErrorKind::NotFound, unreadable()));
+        }
+        if is_dropped && self.is_archive_down.get() {
+            let outage = as_io(Error::unavailable(unreadable()));
+            return Err(io::Error::new(ErrorKind::NotFound, outage));
         }
         self.block_on(request)?.map_err(|error| match error {
             ClientError::Data(cause) => io::Error::new(ErrorKind::NotFound, cause.text),

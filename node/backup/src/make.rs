@@ -9,10 +9,10 @@ use snakepit_evidence::source::blocking;
 use snakepit_machine::wording::without_hint;
 use snakepit_proto::cluster::LogBackupRequest;
 use snakepit_report::notes::Progress;
-use snakepit_report::{Error, Notes, Result, failed, tell};
+use snakepit_report::{Error, Kind, Notes, Result, failed, tell};
 use snakepit_storage::backup::{BackupRequest, Folder, IndexName, Takeover};
 use snakepit_storage::base::Base;
-use snakepit_storage::file_store::Store;
+use snakepit_storage::file_store::{Store, is_outage};
 
 use crate::events::{Copied, Failure};
 use crate::source::Original;
@@ -153,8 +153,10 @@ impl BackupPlan<'_> {
             Err(Failure::Lost(cause)) => cause,
             result => return result,
         };
-        let Ok(Some(lost)) = copy_base(&source.client, store.clone(), notes).await else {
-            return Err(Failure::Other(cause));
+        let lost = match copy_base(&source.client, store.clone(), notes).await {
+            Ok(Some(lost)) => lost,
+            Err(error) if error.kind == Kind::Unavailable => return Err(Failure::Other(error)),
+            _ => return Err(Failure::Other(cause)),
         };
         let folder = read(&store).await.map_err(Failure::Other)?;
         // The backup must not end before its base.
@@ -210,6 +212,7 @@ fn is_archive(folder: &Folder, source: &Original) -> bool {
 }
 
 /// Copy a base of the current state if events are lost. Returns the position and the chain hash of the last of these.
+/// The error is `Unavailable` if the node can't tell whether any are lost.
 async fn copy_base(client: &Client, store: Store, notes: Notes) -> Result<Option<(u64, [u8; 32])>> {
     let mut input = match client.read_base("").await {
         // The node has an earlier release.
@@ -218,12 +221,16 @@ async fn copy_base(client: &Client, store: Store, notes: Notes) -> Result<Option
     };
     let work = blocking(move || {
         let mut progress = Progress::new(notes);
-        match input.fill_buf()?.is_empty() {
-            true => Ok(None),
-            false => Base::receive(&store, input, &mut |bytes| progress.base(bytes)),
+        match input.fill_buf().map(<[u8]>::is_empty) {
+            Err(error) if is_outage(&error) => Ok(Err(Error::unavailable(error).append_hint(
+                "if the archive's directory is gone for good, create it again, empty",
+            ))),
+            Err(error) => Err(error),
+            Ok(true) => Ok(Ok(None)),
+            Ok(false) => Base::receive(&store, input, &mut |bytes| progress.base(bytes)).map(Ok),
         }
     });
-    work.await
+    work.await?
 }
 
 fn warn_about_keys(keys: &Path, dir: &Path, is_first: bool, notes: Notes) {

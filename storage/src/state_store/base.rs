@@ -22,7 +22,7 @@ use crate::error::{rocksdb_error, rows_error};
 use crate::identity::make_dir;
 use crate::lineage::History;
 use crate::records::AppliedState;
-use crate::segment::Loss;
+use crate::segment::{Loss, is_missing, is_unreachable};
 use crate::sync::write;
 use crate::tree::{Frontier, STORED_LEVELS, StoredTree as _, Subtree};
 use crate::{codec, replay};
@@ -72,9 +72,15 @@ impl StateStore {
             let size = files.get(&span.name()?.segment).map(|file| file.bytes);
             let last = dropped.min(*span.positions.end());
             let is_damaged = |it: &Loss| it.is_damaged && (it.first..=it.last).contains(&last);
+            let is_gone = || match events::read(&db, last, 2, 0) {
+                // A missing folder is listed as empty, but may only be unmounted.
+                Err(error) if is_unreachable(&error) && !is_missing(&error) => {
+                    Err(io::Error::new(ErrorKind::NotConnected, error))
+                }
+                read => Ok(read.is_err()),
+            };
             if known.iter().any(is_damaged)
-                || (size != Some(span.files.segment_bytes)
-                    && events::read(&db, last, 2, 0).is_err())
+                || (size != Some(span.files.segment_bytes) && is_gone()?)
             {
                 let end = |last| Ok(Some((last, events::hash_at(&db, last)?)));
                 return end(last).or_else(|_: io::Error| end(last + 1));

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde_json::Value as Json;
-use snakepit_cluster_tests::command::{fail, printed};
+use snakepit_cluster_tests::command::printed;
 use snakepit_cluster_tests::deadline::within;
 
 use super::*;

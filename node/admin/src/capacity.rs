@@ -1,10 +1,12 @@
 //! Which limits a cluster is about to reach, and what uses the disks of its nodes.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use snakepit_client::StatusResponse;
 use snakepit_machine::wording::outage_hint;
 use snakepit_proto::cluster::LimitUsage;
+use snakepit_report::format::human_bytes;
 
 use crate::status::{NodeStatus, statuses};
 
@@ -96,6 +98,30 @@ pub fn fullest_disk(nodes: &[NodeStatus]) -> Option<String> {
     Some(format!("node {} stores {parts}", fullest.node_id))
 }
 
+/// How much the node with the most pinned events keeps, what holds them, and how to free them. `None` without pins.
+pub fn most_pinned(nodes: &[NodeStatus]) -> Option<String> {
+    let total = |status: &StatusResponse| status.pinned_bytes.values().sum::<u64>();
+    let most = statuses(nodes).min_by_key(|status| (Reverse(total(status)), status.node_id))?;
+    let mut holders = Vec::from_iter(&most.pinned_bytes);
+    holders.sort_by_key(|(_, bytes)| Reverse(**bytes));
+    let release = match holders.first()?.0.strip_suffix("_jobs") {
+        Some("open") => "; see `snakepit job ls --state open`".to_owned(),
+        Some(state) => format!(
+            "; {state} jobs hold theirs while they can be retried, see `snakepit job ls --state {state}`"
+        ),
+        None => String::new(),
+    };
+    let holder = |(name, bytes): (&String, &u64)| {
+        format!("{} {}", name.replace('_', " "), human_bytes(*bytes))
+    };
+    Some(format!(
+        "node {} pins {} of old events, which archive.local_bytes_max doesn't limit: {}{release}",
+        most.node_id,
+        human_bytes(total(most)),
+        Vec::from_iter(holders.into_iter().map(holder)).join(", ")
+    ))
+}
+
 /// The parts of a node's data, the largest first.
 fn disk_parts(used_bytes: &BTreeMap<String, u64>) -> String {
     let mut parts: Vec<_> = used_bytes.iter().collect();
@@ -109,5 +135,29 @@ fn size(bytes: u64) -> String {
     match bytes >> 20 {
         mib @ ..10_240 => format!("{mib} MiB"),
         mib => format!("{} GiB", mib >> 10),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_holder_of_pins_comes_first() {
+        let node = |node_id, pinned: &[(&str, u64)]| NodeStatus {
+            status: Some(StatusResponse {
+                node_id,
+                pinned_bytes: pinned.iter().map(|(by, n)| ((*by).into(), *n)).collect(),
+                ..StatusResponse::default()
+            }),
+            ..NodeStatus::default()
+        };
+        assert_eq!(most_pinned(&[node(1, &[])]), None);
+        let pinned = [("subjects", 1 << 10), ("cancelled_jobs", 4 << 20)];
+        assert_eq!(
+            most_pinned(&[node(1, &[("other", 9)]), node(2, &pinned)]).unwrap(),
+            "node 2 pins 4097 KiB of old events, which archive.local_bytes_max doesn't limit: cancelled jobs 4096 KiB, subjects 1024 B; \
+             cancelled jobs hold theirs while they can be retried, see `snakepit job ls --state cancelled`"
+        );
     }
 }

@@ -394,7 +394,7 @@ pub(super) fn logged_segment(db: &StateDb, position: u64) -> io::Result<Option<S
     }
 }
 
-fn decode(position: u64, value: &[u8]) -> io::Result<StoredEvent> {
+pub(super) fn decode(position: u64, value: &[u8]) -> io::Result<StoredEvent> {
     let (hash, bytes) = stored_event::decode(position, value)?;
     Ok(StoredEvent {
         position,

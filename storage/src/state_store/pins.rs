@@ -4,6 +4,7 @@
 //! Pins are no rows, and can differ between nodes.
 
 mod live;
+mod usage;
 mod writes;
 
 use std::collections::BTreeSet;

@@ -102,6 +102,15 @@ fn the_events_of_jobs_are_pinned_while_they_are_needed() {
         pinned(),
         [&submits[..], &[cron.last_event], &of_failed].concat()
     );
+    let usage = || state.with_view(|view| view.pinned_bytes()).unwrap();
+    let bytes = |positions: &[u64]| -> u64 {
+        let read = |position: &u64| source.events(*position, 1, 0).unwrap().remove(0);
+        positions.iter().map(|it| read(it).bytes.len() as u64).sum()
+    };
+    let open = bytes(&[cron.submitted, waits.submitted, cron.last_event]);
+    let retryable = bytes(&of_failed) + bytes(&[failed.submitted]);
+    let expected = [("open_jobs", open), ("failed_jobs", retryable)];
+    assert_eq!(usage(), expected.map(|(by, n)| (by.to_owned(), n)).into());
 
     let call_id = start(&state, "s", "waits", 0);
     accept(&state, vec![end("s", &call_id, "ok")]);
@@ -111,6 +120,7 @@ fn the_events_of_jobs_are_pinned_while_they_are_needed() {
     accept(&state, vec![cancel("s", &["cron"]), delete("s")]);
     archive_all(&state);
     assert_eq!(pinned(), [0; 0]);
+    assert!(usage().is_empty());
 }
 
 /// Returns the position of the command's last event.

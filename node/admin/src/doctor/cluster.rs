@@ -175,6 +175,9 @@ async fn archive(checks: &mut Checks, client: &Client, nodes: &[NodeStatus]) {
     for warning in warnings {
         checks.warn("archive", warning.problem, warning.hint);
     }
+    if let Some(pinned) = capacity::most_pinned(nodes) {
+        checks.ok("pinned events", pinned);
+    }
     if let Some(warning) = uploads::uncopied_keys(client, nodes).await {
         checks.warn("key backup", warning.problem, warning.hint);
     }

@@ -22,6 +22,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Capacity {
     replica: Arc<Replica>,
     sample: Mutex<Sample>,
+    pinned_bytes: Mutex<BTreeMap<String, u64>>,
 }
 
 /// Measurements that are too expensive to take on every status request.
@@ -34,8 +35,32 @@ struct Sample {
 
 impl Capacity {
     pub(crate) fn new(replica: Arc<Replica>) -> Self {
-        let sample = Mutex::default();
-        Self { replica, sample }
+        Self {
+            replica,
+            sample: Mutex::default(),
+            pinned_bytes: Mutex::default(),
+        }
+    }
+
+    /// Returns the size of the pinned events by what holds them, as of the last snapshot or move of events.
+    pub(crate) fn pinned_bytes(&self) -> BTreeMap<String, u64> {
+        self.pinned_bytes.locked().clone()
+    }
+
+    /// Measuring reads all pinned events. They only change when events leave the state, or together with a snapshot, so
+    /// `measured` has the position and the log index of these at the last measurement.
+    async fn measure_pins(&self, measured: &mut Option<(u64, Option<u64>)>) {
+        let (before, snapshot) = (*measured, self.replica.group.status().snapshot);
+        let read = self.replica.read_blocking(move |state| {
+            let now = Some((state.last_moved()?, snapshot));
+            let measure = || state.with_view(|view| view.pinned_bytes());
+            Ok((now, (now != before).then(measure).transpose()?))
+        });
+        match read.await {
+            Ok((now, Some(bytes))) => (*measured, *self.pinned_bytes.locked()) = (now, bytes),
+            Ok((_, None)) => {}
+            Err(failure) => tracing::debug!(?failure, "cannot measure the pinned events"),
+        }
     }
 
     /// Returns the disk usage by category, in bytes. Empty until the first sample.
@@ -117,6 +142,7 @@ impl Capacity {
         metrics::gauge!("snakepit_disk_reserve_bytes")
             .set(settings.limits.disk_reserve_bytes as f64);
         let exact_from = self.warning_threshold(settings.limits.jobs_per_session_max);
+        let mut pins_measured = None;
         loop {
             let read = self.replica.read_blocking(move |state| {
                 Ok(Sample {
@@ -139,6 +165,7 @@ impl Capacity {
                 };
                 metrics::gauge!("snakepit_limit_used_ratio", "limit" => limit.name).set(ratio);
             }
+            self.measure_pins(&mut pins_measured).await;
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }

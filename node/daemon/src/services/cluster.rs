@@ -135,6 +135,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         archive,
         dropped_position: replica.state.dropped(),
         dropping_problem: node.history_pruner.problem(),
+        pinned_bytes: node.capacity.pinned_bytes(),
         lost_events: node.history_pruner.lost_events(),
         keys_copied_ms: backup_reports.keys_copied_ms,
         second_backup_ms: backup_reports.second_backup_ms,

@@ -67,6 +67,7 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     ("", "disk_used_bytes", |n| {
         json(n, |s| json!(s.disk_used_bytes))
     }),
+    ("", "pinned_bytes", |n| json(n, |s| json!(s.pinned_bytes))),
     ("", "limits", |n| {
         cell(n, |s| {
             let limits = s.limits.iter().map(|limit| {
@@ -201,6 +202,9 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     context.table_of(&LISTED, COLUMNS, &nodes)?;
     if let Some(usage) = capacity::fullest_disk(&nodes).filter(|_| !context.is_json()) {
         line(&usage)?;
+    }
+    if let Some(pinned) = capacity::most_pinned(&nodes).filter(|_| !context.is_json()) {
+        line(&pinned)?;
     }
     print_backup(context, &nodes)?;
     if let Some(progress) = uploads::progress(&nodes).filter(|_| !context.is_json()) {

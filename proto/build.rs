@@ -33,6 +33,8 @@ fn main() {
         .codec_path("crate::codec::Codec")
         // The state machine uses the types of events itself.
         .extern_path(".snakepit.events.v1", "::snakepit_machine::stored")
+        // Clients get a copy of this message, so that they don't need the schema of events.
+        .extern_path(".snakepit.cluster.v1.Removal", "::snakepit_machine::Removal")
         .btree_map(".")
         .bytes(".")
         // Only the last chunk of a stream has it.

@@ -43,6 +43,7 @@ fn main() {
         // See `AppendJournal::entries`.
         .field_attribute(format!("{PACKAGE}.JobEntryRecorded.exclude_submitter"), "#[serde(skip)]")
         .type_attribute(format!("{PACKAGE}.WaitCondition"), calls)
+        .type_attribute(format!("{PACKAGE}.Removal"), calls)
         .compile_fds(descriptors)
         .expect("the schema generates code");
 }

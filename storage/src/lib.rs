@@ -7,6 +7,7 @@
 //! | Modules | Purpose |
 //! |---|---|
 //! | [`restore`] | Builds a new data directory from a backup or from stopped nodes |
+//! | [`removal`] | The rules by which a restore removes old history |
 //! | [`backup`], [`base`] | Copies of the event log, and saved states from which a replay can begin |
 //! | [`memory`] | Both stores in memory, for tests and simulation |
 //! | [`loss`] | Finds out whether a stopped node has lost writes |
@@ -36,6 +37,7 @@ pub mod loss;
 pub mod memory;
 pub mod priority;
 mod records;
+pub mod removal;
 pub mod replay;
 pub mod restore;
 mod rocks;

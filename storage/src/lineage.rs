@@ -4,6 +4,7 @@
 //! The lineage is derived from the events (`replay/lineage.rs`), so the data of earlier releases has one too.
 
 use serde::{Deserialize, Serialize};
+use snakepit_machine::Removal;
 use snakepit_proto::hex;
 use snakepit_proto::lineage::HistoryRank;
 
@@ -21,6 +22,12 @@ pub fn restores_before(index: u64) -> u64 {
     index / INDEX_STEP
 }
 
+/// Milliseconds since 1970 as a time for messages, without the fraction of a second.
+pub(crate) fn utc(time_ms: u64) -> String {
+    let time = jiff::Timestamp::from_second((time_ms / 1_000) as i64);
+    time.unwrap_or(jiff::Timestamp::MAX).to_string()
+}
+
 /// The founding and the restores that have led to the events of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
@@ -33,6 +40,9 @@ pub struct History {
     /// Whether it was made only for tests.
     #[serde(default)]
     pub is_copy: bool,
+    /// The restores that have removed old events, the oldest first. Each has changed the ids of the beginnings before it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removals: Vec<Removal>,
 }
 
 /// The first event after a founding or a restore.
@@ -66,7 +76,16 @@ impl History {
 
     /// Whether a line is its own, or that of an ancestor.
     pub fn descends_from(&self, line: &str) -> bool {
-        line == self.line || self.beginnings.iter().any(|first| first.id == line)
+        let mut former_ids = self.removals.iter().flat_map(|it| &it.former_ids);
+        line == self.line
+            || self.beginnings.iter().any(|first| first.id == line)
+            || former_ids.any(|id| id == line)
+    }
+
+    /// Whether this is the id of its founding, or was before a removal.
+    pub fn has_founding(&self, id: &str) -> bool {
+        let mut former_ids = self.removals.iter().flat_map(|it| it.former_ids.first());
+        id == self.founding() || former_ids.any(|former| former == id)
     }
 
     /// Its place in its line.

@@ -166,7 +166,7 @@ fn erase_namesakes(
     for id in copies.ids().filter(|id| !known.contains(id.as_str())) {
         match copies
             .owner(id)
-            .filter(|owner| owner.founding == history.founding())
+            .filter(|owner| history.has_founding(&owner.founding))
         {
             Some(owner) if erased.contains(&owner.subject) => {
                 copies.erase(id, &owner.subject, history)?

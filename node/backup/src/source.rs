@@ -119,6 +119,7 @@ impl Original {
                 line: history.line.clone(),
                 rank: history.rank,
                 is_copy: history.is_copy,
+                removals: history.removals.clone(),
             },
             None => History {
                 beginnings: vec![beginning(&self.founding)],

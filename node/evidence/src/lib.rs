@@ -9,6 +9,7 @@
 //! | `journal`, `writes`, `state`, `diff` | what the events say about a tool call, a variable, or a moment |
 //! | `verify`, `export` | replays that are compared with the nodes, and files for auditors |
 //! | `receipt` | the events of one session with their proofs |
+//! | `removal` | what readers say about removed history |
 //! | `resume` | checks that a reader continues the history that it has read |
 //! | `checkpoint` | signed heads of the log's Merkle tree |
 //!
@@ -26,6 +27,9 @@ pub mod log;
 pub mod newest;
 mod payload;
 pub mod receipt;
+pub mod removal;
+#[cfg(test)]
+mod removal_tests;
 pub mod resume;
 #[cfg(test)]
 mod scale_tests;

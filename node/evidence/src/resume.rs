@@ -6,6 +6,7 @@ use snakepit_report::format::time;
 use snakepit_storage::StateStore;
 
 use crate::log::decode;
+use crate::removal::remark;
 
 /// Parse a chain hash of 64 hexadecimal digits.
 pub fn parse_hash(text: &str) -> Option<Vec<u8>> {
@@ -32,8 +33,11 @@ fn restores_until(state: &StateStore, position: u64) -> Vec<u64> {
 }
 
 /// The position after which to read again if an event was replaced; 0 if no restore explains that. A hash doesn't tell
-/// which restores its reader has seen, so this is before the earliest one.
+/// which restores its reader has seen, so this is before the earliest one. A removal may have replaced any event.
 pub fn position_before_restore(state: &StateStore, position: u64) -> u64 {
+    if state.removals().is_ok_and(|removals| !removals.is_empty()) {
+        return 0;
+    }
     let restores = restores_until(state, position);
     restores.first().map_or(0, |first| first.saturating_sub(1))
 }
@@ -47,6 +51,12 @@ pub fn replaced_message(state: &StateStore, position: u64) -> String {
     };
     let restores: Vec<_> = positions.iter().copied().map(describe).collect();
     let problem = format!("event {position}, the event to resume after, is not in the log");
+    if let Some(remark) = state.removals().ok().and_then(remark) {
+        return format!(
+            "{problem}: the cluster was restored, and {remark}; hint: the events that you have may include removed \
+             ones; discard them, and read again from position 1"
+        );
+    }
     match positions.first() {
         None => format!("{problem}; hint: check that it was read from this cluster"),
         Some(first) => format!(

@@ -76,15 +76,24 @@ impl LogSource {
 
     /// The head of the log's Merkle tree of the first `size` events; 0 for all events.
     pub async fn tree_head(&self, size: u64) -> Result<GetCheckpointResponse> {
-        let (cluster_id, head) = match self {
+        let (cluster_id, head, removals) = match self {
             Self::Cluster(client) => return Ok(client.checkpoint(size).await?),
             Self::Node(state, dir) => {
                 let identity = Identity::read(dir).map_err(Error::failed)?;
                 let identity = identity
                     .ok_or_else(|| failed!("{} does not belong to a cluster", dir.display()))?;
-                (identity.cluster_id, state.log_head(size))
+                let removals = state.removals().map_err(Error::failed)?;
+                (identity.cluster_id, state.log_head(size), removals)
             }
-            Self::Backup(backup) => (backup.manifest().cluster_id.clone(), backup.log_head(size)),
+            Self::Backup(backup) => {
+                let manifest = backup.manifest();
+                let removals = manifest.history.as_ref().map(|it| &it.removals[..]);
+                (
+                    manifest.cluster_id.clone(),
+                    backup.log_head(size),
+                    removals.unwrap_or_default(),
+                )
+            }
         };
         let head = head.map_err(Error::failed)?;
         Ok(GetCheckpointResponse {
@@ -93,6 +102,7 @@ impl LogSource {
             root: head.root.to_vec().into(),
             peaks: head.peaks.iter().map(|hash| hash.to_vec().into()).collect(),
             chain_hash: head.chain_hash.to_vec().into(),
+            removals: removals.to_vec(),
             ..Default::default()
         })
     }

@@ -2,7 +2,9 @@
 //! history. Events of a newer release cannot be replayed, so from the first one on only their hashes are checked.
 //! Nodes with equal chains share one replay, but the events of every node are read and hashed.
 
+mod coverage;
 mod digests;
+mod rewrite;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +16,7 @@ use futures_util::future::{join_all, ready};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use snakepit_bucket::{is_backup, open_backup};
 use snakepit_client::{Client, ClientError, Consistency, EventQuery, Moment, is_member};
+use snakepit_machine::Removal;
 use snakepit_proto::hex;
 use snakepit_report::format::{short_hash, without_byte_order_mark};
 use snakepit_report::notes::Progress;
@@ -25,10 +28,13 @@ use snakepit_storage::tree::empty_root;
 use snakepit_storage::{Replay, ReplayError, ReplayedRows, RowsDigest, StoredEvent, loss};
 use tokio::runtime::Handle;
 
+use self::coverage::Coverage;
 use self::digests::Digests;
+pub use self::rewrite::verify_rewrite;
 use crate::bases::is_before;
 use crate::checkpoint::{Checkpoint, NoteError, VerifyingKey};
 use crate::export::unknown_field;
+use crate::removal::remark;
 use crate::source;
 use crate::source::{Events, LogSource, for_replay};
 
@@ -85,6 +91,8 @@ pub struct NodeLog {
     pub fault: Option<Error>,
     /// Whether the only problem is an event with a field that this release does not know.
     pub needs_newer_verifier: bool,
+    /// The records of removed history in the verified events.
+    pub removals: Vec<Removal>,
 }
 
 /// Read a checkpoint that one of the `keys` has signed. Each is the text of a public key, or the path of a file with it.
@@ -433,11 +441,13 @@ async fn verify(
     let (runtime, mut found) = (Handle::current(), digests.clone());
     let task = tokio::task::spawn_blocking(move || {
         let mut batches = events.ready_chunks(BATCH_EVENTS);
-        let mut read_error = None;
+        let (mut read_error, mut coverage) = (None, Coverage::default());
         let next_batch = || {
             let batch = runtime.block_on(batches.next())?.into_iter();
             let batch: Result<Vec<_>> = batch.map(|event| for_replay(event?)).collect();
-            batch.map_err(|error| read_error = Some(error)).ok()
+            let batch = batch.map_err(|error| read_error = Some(error)).ok()?;
+            batch.iter().for_each(|event| coverage.observe(event));
+            Some(batch)
         };
         let (replayed, unknown) = match is_shared {
             true => (rehash(start, next_batch, &positions), None),
@@ -446,9 +456,10 @@ async fn verify(
                 found.observe(origin, event, rows);
             }),
         };
-        (replayed, claims, found, read_error, unknown)
+        (replayed, claims, found, coverage, read_error, unknown)
     });
-    let (replayed, claims, found, read_error, unknown) = task.await.map_err(Error::failed)?;
+    let (replayed, claims, found, coverage, read_error, unknown) =
+        task.await.map_err(Error::failed)?;
     *digests = found;
     let head_at = |position| {
         let mut heads = replayed.checked.iter();
@@ -460,8 +471,13 @@ async fn verify(
         && let Some(head) = head_at(checkpoint.size)
         && head.root != checkpoint.root
     {
+        let reason = remark(coverage.claimed()).map_or(String::new(), |remark| {
+            format!(
+                "; the log says that {remark}, so check an earlier checkpoint with --rewrite-of"
+            )
+        });
         return Err(failed!(
-            "the first {} events differ from the checkpoint: their root is {}, not {}",
+            "the first {} events differ from the checkpoint: their root is {}, not {}{reason}",
             checkpoint.size,
             hex(&head.root),
             hex(&checkpoint.root)
@@ -475,6 +491,7 @@ async fn verify(
     if unknown.is_some() {
         return Ok(unknown);
     }
+    node.removals = coverage.finish()?;
     let digest = match digests.get(origin, &replay.chain_head()) {
         Some(digest) => digest,
         None => replay.rows_digest().map_err(Error::failed)?,

@@ -159,10 +159,11 @@ fn set_member(message: &str, bytes: &[u8]) -> String {
 #[test]
 fn full_events_have_all_fields() {
     for (name, event) in full::log() {
-        // They were recorded before they got more fields. `ClusterRestored-ranked`, `ListChanged-dropped`,
+        // They were recorded before they got more fields. `ClusterRestored-rewritten`, `ListChanged-dropped`,
         // `JobStarted-second`, `JobPostponed-variable`, `OutageEnded-capped` and `JobEntryRecorded-excluding` have them.
         let older = [
             "ClusterRestored",
+            "ClusterRestored-ranked",
             "ListChanged",
             "JobStarted",
             "JobStarted-again",

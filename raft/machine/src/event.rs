@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// A change.
 pub use crate::stored::event::Payload;
-pub use crate::stored::{CallRead, CallRecord, Past};
+pub use crate::stored::{CallRead, CallRecord, Past, Removal};
 use crate::{Answer, ID_BYTES_MAX, Value};
 
 /// One change, with its author and cause.
@@ -230,6 +230,7 @@ impl Payload {
             | Self::WorkerBound(_)
             | Self::WorkerUnbound(_)
             | Self::EventsArchived(_)
+            | Self::EventRemoved(_)
             | Self::SubjectPut(_)
             | Self::SubjectErased(_)
             | Self::NodePut(_)

@@ -50,7 +50,9 @@ pub use array::{Array, DIMENSIONS_MAX, Dtype, special_number};
 pub use code::{CODE_DIGITS, WorkerLabel, is_code};
 pub use commands::*;
 pub use details::{Details, Reason};
-pub use event::{CallRead, CallRecord, Cause, Event, EventCall, Origin, Past, Payload, Principal};
+pub use event::{
+    CallRead, CallRecord, Cause, Event, EventCall, Origin, Past, Payload, Principal, Removal,
+};
 pub use job::{
     ATTEMPT_PREFIX, AttemptRow, Dependent, EntryPhase, JobEnding, JobOptions, JobOutcome, JobPlace,
     JobQueue, JobRow, JobRules, JobState, JobSteps, JobWaiters, LineLinks, OPEN_EPOCH, OpenWait,
@@ -91,8 +93,8 @@ pub use rows::{Chunks, Rows, RowsError, RowsExt, RowsMut, variable_id, variable_
 pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
 pub use version::{
-    CHAINS_SINCE, CODE_SINCE, COMMITS_SINCE, CUTS_SINCE, EAGER_STARTS_SINCE, EXTENSIONS_SINCE,
-    FLEETS_SINCE, ISOLATION_SINCE, JOBS_SINCE, NO_AFFINITY_SINCE, PACING_SINCE, QUEUE_BYTES_SINCE,
-    RELEASES_SINCE, SCHEDULES_SINCE, Stamp, TRIMS_SINCE, VALUE_DIGESTS_SINCE, VERSIONS,
-    WORKFLOWS_SINCE,
+    AUTOMATIC_VERSION_MAX, CHAINS_SINCE, CODE_SINCE, COMMITS_SINCE, CUTS_SINCE, EAGER_STARTS_SINCE,
+    EXTENSIONS_SINCE, FLEETS_SINCE, ISOLATION_SINCE, JOBS_SINCE, NO_AFFINITY_SINCE, PACING_SINCE,
+    QUEUE_BYTES_SINCE, RELEASES_SINCE, REMOVALS_SINCE, SCHEDULES_SINCE, Stamp, TRIMS_SINCE,
+    VALUE_DIGESTS_SINCE, VERSIONS, WORKFLOWS_SINCE,
 };

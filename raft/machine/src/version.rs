@@ -20,13 +20,20 @@
 //! | 14 | A retry can cut a journal; a question can exclude its submitter |
 //! | 15 | The grace period after an outage can be capped, and no longer counts as a use |
 //! | 16 | No decision changes; all nodes know the pool settings `queue_bytes_max` and `served_by`, and the affinity `none` |
+//! | 17 | No decision changes; the log has removed events. Only a restore that removes some begins this version |
 
 use std::ops::RangeInclusive;
 
 use crate::Limits;
 
 /// The versions that this build supports.
-pub const VERSIONS: RangeInclusive<u32> = 1..=16;
+pub const VERSIONS: RangeInclusive<u32> = 1..=17;
+
+/// The first version whose log can have removed events.
+pub const REMOVALS_SINCE: u32 = 17;
+
+/// The highest version to which a cluster moves by itself. The next one would only lock earlier releases out.
+pub const AUTOMATIC_VERSION_MAX: u32 = 16;
 
 /// The first version with commits and with variables of type [`ANY`](crate::types::ANY).
 pub const COMMITS_SINCE: u32 = 4;

@@ -14,8 +14,10 @@ use crate::lineage::History;
 use crate::state_store::LogHead;
 use crate::tree::{Frontier, Hash};
 
-/// The manifest format that this build reads and writes.
-pub(super) const FORMAT_VERSION: u32 = 1;
+/// The format of most manifests.
+const FIRST_FORMAT_VERSION: u32 = 1;
+/// The format for logs with removed events. It has the same fields, and only keeps earlier releases away.
+const FORMAT_VERSION: u32 = 2;
 
 /// Size of the largest file that can be a manifest, in bytes.
 pub(super) const BYTES_MAX: u64 = 1 << 20;
@@ -144,7 +146,7 @@ impl Manifest {
         }
         let version = json["format_version"].as_u64();
         let version = version.ok_or_else(|| unusable(&path, "it has no format_version"))?;
-        if version != u64::from(FORMAT_VERSION) {
+        if !(FIRST_FORMAT_VERSION.into()..=FORMAT_VERSION.into()).contains(&version) {
             let version = u32::try_from(version).unwrap_or(u32::MAX);
             return Err(CodecError::unknown_version(path, version, FORMAT_VERSION).into());
         }
@@ -173,6 +175,14 @@ impl Manifest {
         let mut file = store.create(&self.name)?;
         file.write_all(json.as_bytes())?;
         file.finish()
+    }
+}
+
+/// The oldest format for the manifests of a history.
+pub(super) fn format_version(history: Option<&History>) -> u32 {
+    match history.is_some_and(|history| !history.removals.is_empty()) {
+        true => FORMAT_VERSION,
+        false => FIRST_FORMAT_VERSION,
     }
 }
 

@@ -115,6 +115,24 @@ impl Run<'_> {
             ));
         }
         let own = self.origin.history.clone().unwrap_or_default();
+        // The two logs may begin alike, but the old one has the removed values.
+        let mut removals = self.folder.manifests().map(|manifest| {
+            let history = manifest.history.as_ref();
+            history.map_or(&[][..], |history| &history.removals)
+        });
+        match removals.find(|other| *other != own.removals) {
+            None => {}
+            Some(other) if other.len() < own.removals.len() => {
+                return refuse(format!(
+                    "{dir} has backups from before old history was removed from this cluster; hint: use a new directory or prefix, and delete this one when you no longer need that history"
+                ));
+            }
+            Some(_) => {
+                return refuse(format!(
+                    "{dir} has backups of a log from which history was removed that this cluster may still have; hint: stop these nodes if a restore has replaced them; otherwise use a new directory"
+                ));
+            }
+        }
         if self.last_common(size, |_| true)?.is_none() {
             let foundings = self.folder.foundings();
             if (latest.is_some() || !foundings.is_empty()) && !foundings.contains(own.founding()) {

@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 use snakepit_proto::hex;
 
 use super::file::{event_ms, open_checked};
-use super::manifest::{FORMAT_VERSION, Manifest, chain_after, log_head};
+use super::manifest::{Manifest, chain_after, format_version, log_head};
 use crate::codec::StoredEvent;
 use crate::codec::meta::ChainMeta;
 use crate::error::invalid_input;
@@ -144,7 +144,7 @@ impl<'a> BackupWriter<'a> {
         let position = head.size;
         let mut manifest = Manifest {
             name: manifest_name(&time, position, &self.id),
-            format_version: FORMAT_VERSION,
+            format_version: format_version(origin.history.as_ref()),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: origin.cluster_id,
             time,

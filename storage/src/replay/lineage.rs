@@ -54,7 +54,10 @@ impl History {
     pub(crate) fn begin(&mut self, stored: &StoredEvent) -> io::Result<()> {
         let event = decode(stored)?;
         let id = Self::id_of(&stored.hash);
-        self.is_copy = matches!(&event.payload, Payload::ClusterRestored(body) if body.is_copy);
+        (self.is_copy, self.removals) = match &event.payload {
+            Payload::ClusterRestored(body) => (body.is_copy, body.removals.clone()),
+            _ => (false, Vec::new()),
+        };
         (self.line, self.rank) = match event.payload {
             Payload::ClusterRestored(body) if !body.line.is_empty() => (body.line, body.rank),
             _ => (id.clone(), 0),

@@ -19,6 +19,7 @@ use crate::tree::Hash;
 pub use check::ReplayError;
 pub(crate) use check::{check_next, decode};
 pub use rows::{ReplayedRows, ReplayedSessions};
+pub(crate) use spill::SpillMap;
 pub use spill::on_memory_fallback;
 pub use threads::{Replayed, VerifiedHead, continue_in_threads, in_threads};
 

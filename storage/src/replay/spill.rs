@@ -38,7 +38,7 @@ fn report_fallback(error: &io::Error) {
 }
 
 #[derive(Debug)]
-pub(super) struct SpillMap {
+pub(crate) struct SpillMap {
     /// The changes since the last spill. `None` hides an entry on the disk.
     memory: BTreeMap<Bytes, Option<Bytes>>,
     memory_bytes: usize,
@@ -50,11 +50,16 @@ pub(super) struct SpillMap {
 
 impl Default for SpillMap {
     fn default() -> Self {
-        Self::new(MEMORY_BYTES_MAX, default_parents())
+        Self::with_memory(MEMORY_BYTES_MAX)
     }
 }
 
 impl SpillMap {
+    /// An empty map that spills into the usual places for temporary files.
+    pub(crate) fn with_memory(bytes_max: usize) -> Self {
+        Self::new(bytes_max, default_parents())
+    }
+
     /// An empty map that spills into the first of `parents` that is writable and has room.
     pub(super) fn new(memory_bytes_max: usize, parents: Vec<PathBuf>) -> Self {
         Self {
@@ -67,7 +72,7 @@ impl SpillMap {
         }
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+    pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         match (self.memory.get(key), &self.disk) {
             (Some(value), _) => Ok(value.clone()),
             (None, Some(disk)) => Ok(disk.db.get(key).map_err(read_error)?.map(Bytes::from)),
@@ -94,7 +99,7 @@ impl SpillMap {
     }
 
     /// Write an entry, or delete it.
-    pub(super) fn set(&mut self, key: Bytes, value: Option<Bytes>) {
+    pub(crate) fn set(&mut self, key: Bytes, value: Option<Bytes>) {
         let key_bytes = key.len();
         let size = |value: &Option<Bytes>| {
             ENTRY_BYTES + key_bytes + value.as_deref().map_or(0, <[u8]>::len)

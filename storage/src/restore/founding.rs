@@ -29,6 +29,10 @@ pub enum Step {
     Loaded(u64),
     /// The entries of the Raft log that the old nodes had not applied are applied.
     LogApplied,
+    /// The search for events to remove has reached this position.
+    Scanned(u64),
+    /// Events up to this position are in the state, without those that are removed.
+    Rewritten(u64),
     /// The new node is the only member.
     Founded,
     /// The log says that the cluster was restored, and later erasures and changes of users are repeated.

@@ -4,10 +4,12 @@
 //! Until the last step, no node can start with the directory, and the next restore removes what an interrupted one has
 //! left.
 
+mod comparison;
 mod conflicts;
 mod founding;
 mod from_base;
 mod later;
+mod rewrite;
 mod source;
 mod stopped_nodes;
 
@@ -16,23 +18,27 @@ use std::io;
 use std::path::PathBuf;
 
 use snakepit_machine::{
-    Body, Cause, EXTENSIONS_SINCE, EndRollout, Event, JOBS_SINCE, PauseJobs, Payload,
-    RELEASES_SINCE, RemovePool, RestoreCluster, RolloutOutcome, Row, RowKey, RowsExt as _,
-    SCHEDULES_SINCE, json, stored,
+    AUTOMATIC_VERSION_MAX, Body, Cause, EXTENSIONS_SINCE, EndRollout, Event, JOBS_SINCE, PauseJobs,
+    Payload, RELEASES_SINCE, REMOVALS_SINCE, Removal, RemovePool, RestoreCluster, RolloutOutcome,
+    Row, RowKey, RowsExt as _, SCHEDULES_SINCE, json, stored,
 };
 
 pub use self::founding::{Founding, Step};
 use self::from_base::Damage;
 use self::later::Later;
+pub use self::rewrite::{Kept, KeptSession, Removed, Rewrite};
 pub use self::source::{Moment, RestoreSource};
 pub use self::stopped_nodes::StoppedNodes;
 use crate::backup::last_restore;
 use crate::codec::StoredEvent;
+use crate::codec::base::Header;
 use crate::error::{damaged, invalid_input, rows_error};
 use crate::identity::{DataLock, Identity, now_ms};
 pub use crate::lineage::restores_before;
+use crate::lineage::{History, utc};
 use crate::log_store::LogStore;
 use crate::records::{EntryPayload, NodeAddress};
+use crate::removal::Scope;
 use crate::replay::decode;
 use crate::state_store::{DROPS_SINCE, StateStore};
 use crate::traits::StateStorage as _;
@@ -84,6 +90,8 @@ pub struct RestoreOptions {
     /// Begin at a base of the backup, and leave earlier events there. The restored cluster then depends on the backup. Events
     /// that stopped nodes have dropped stay in their archive.
     pub leaves_events: bool,
+    /// Remove old history. Then all events are copied, whatever `leaves_events` says.
+    pub remove: Option<Scope>,
 }
 
 /// Called after each step. It can stop the restore with an error.
@@ -130,6 +138,10 @@ pub struct Restored {
     pub unread: Vec<String>,
     /// The subjects whose keys were not found. Set by the caller, who provides the keys.
     pub without_keys: Vec<String>,
+    /// What was removed, if that was requested.
+    pub rewrite: Option<Rewrite>,
+    /// All removals of old history, including those that the source has had.
+    pub removals: Vec<Removal>,
 }
 
 /// Restore a cluster.
@@ -150,12 +162,18 @@ pub fn restore(
         nodes.check_commits()?;
         nodes.check_target(&node.dir)?;
     }
+    if let Some(scope) = &options.remove {
+        check_version(node, REMOVALS_SINCE, "a cluster with removed events")?;
+        rewrite::check(source, scope)?;
+    }
     let _lock = DataLock::acquire(&node.dir)?;
     let mut damage = Damage::default();
     let mut reason = None;
     loop {
         match attempt(source, node, &options, (&mut damage, reason), on_step) {
-            Err(error) if damage.allows_retry() => reason = Some(error.to_string()),
+            Err(error) if options.remove.is_none() && damage.allows_retry() => {
+                reason = Some(error.to_string())
+            }
             result => return result,
         }
     }
@@ -173,36 +191,32 @@ fn attempt(
         Some(moment) => source.position_at(moment)?,
         None => source.position(),
     };
+    let earlier = source.history()?.unwrap_or_default().removals;
+    check_cuts(&earlier, last)?;
     let identity = Identity::begin_restore(&node.dir, node.id, &node.cluster_id)?;
     let state = StateStore::open(&node.dir)?;
     on_step(reason.map_or(Step::Opened, Step::Damaged), &state)?;
-    let (mut restored, mut base) = (Restored::default(), None);
-    let leaves_events = options.leaves_events && node.machine_version >= DROPS_SINCE;
-    if let RestoreSource::Nodes(nodes) = source
-        && leaves_events
-        && last == nodes.position()
-    {
-        base = from_base::load_node(nodes, &state, on_step)?;
-        restored.base = state.head().position;
-    }
-    if let RestoreSource::Backup(backup) = source {
-        base = from_base::load(backup, last, leaves_events, damage, &state, on_step)?;
-        (restored.base, restored.lost) = (state.head().position, backup.first() - 1);
-    }
-    if state.dropped() > 0 {
-        check_version(node, DROPS_SINCE, "a cluster with dropped events")?;
-        restored.gaps = std::mem::take(&mut damage.gaps);
-        if restored.lost == 0 || !restored.gaps.is_empty() {
-            restored.in_archive = state.dropped();
-            restored.lost = restored.gaps.last().map_or(0, |gap| gap.1);
-        }
-    }
-    load(source, last, damage, &state, on_step)?;
-    let mut later = Later::find(source, &state, options, on_step)?;
-    if let RestoreSource::Nodes(nodes) = source {
-        nodes.check_history(&state)?;
-        restored.may_lack_writes = apply_log(nodes, options.until, &state)?;
-        restored.shortened_logs = nodes.shortened_logs();
+    let mut replay = |state: &StateStore, on_step: OnStep<'_>| {
+        let (mut restored, base, later) =
+            replay(source, node, options, (last, damage), state, on_step)?;
+        restored.removals = known_removals(&earlier, state)?;
+        Ok((restored, base, later))
+    };
+    let (mut restored, mut base, mut later) = match &options.remove {
+        None => replay(&state, on_step)?,
+        Some(scope) => rewrite::with_scratch(&node.dir, |old| {
+            let replayed = replay(old, on_step);
+            let (mut restored, _, later) = replayed.map_err(rewrite::needs_all_events)?;
+            let rewrite = rewrite::rewrite((old, &state), scope, &restored.removals, on_step)?;
+            restored.removals.extend(rewrite.record.clone());
+            restored.rewrite = Some(rewrite);
+            Ok((restored, None, later))
+        })?,
+    };
+    let mut machine_version = node.machine_version.min(AUTOMATIC_VERSION_MAX);
+    if !restored.removals.is_empty() {
+        check_version(node, REMOVALS_SINCE, "a cluster with removed events")?;
+        machine_version = machine_version.max(REMOVALS_SINCE);
     }
     if has_jobs(&state)? {
         check_version(node, JOBS_SINCE, "a cluster with jobs")?;
@@ -249,7 +263,7 @@ fn attempt(
             incarnation: identity.incarnation.clone(),
             ..node.address.clone()
         },
-        machine_version: node.machine_version,
+        machine_version,
         random: uuid::Uuid::new_v4().as_u64_pair().1,
         commands: first_commands(options, &restored, &state)?,
     };
@@ -267,6 +281,69 @@ fn attempt(
     log.flush()?;
     Identity::finish_restore(&node.dir)?;
     Ok(restored)
+}
+
+/// Fill an empty state with the source, up to the position `last`. Also returns the base at which it began.
+fn replay(
+    source: &RestoreSource,
+    node: &FirstNode,
+    options: &RestoreOptions,
+    (last, damage): (u64, &mut Damage),
+    state: &StateStore,
+    on_step: OnStep<'_>,
+) -> io::Result<(Restored, Option<Header>, Later)> {
+    let (mut restored, mut base) = (Restored::default(), None);
+    let leaves_events =
+        options.leaves_events && options.remove.is_none() && node.machine_version >= DROPS_SINCE;
+    if let RestoreSource::Nodes(nodes) = source
+        && leaves_events
+        && last == nodes.position()
+    {
+        base = from_base::load_node(nodes, state, on_step)?;
+        restored.base = state.head().position;
+    }
+    if let RestoreSource::Backup(backup) = source {
+        base = from_base::load(backup, last, leaves_events, damage, state, on_step)?;
+        (restored.base, restored.lost) = (state.head().position, backup.first() - 1);
+    }
+    if state.dropped() > 0 {
+        check_version(node, DROPS_SINCE, "a cluster with dropped events")?;
+        restored.gaps = std::mem::take(&mut damage.gaps);
+        if restored.lost == 0 || !restored.gaps.is_empty() {
+            restored.in_archive = state.dropped();
+            restored.lost = restored.gaps.last().map_or(0, |gap| gap.1);
+        }
+    }
+    load(source, last, damage, state, on_step)?;
+    let later = Later::find(source, state, options, on_step)?;
+    if let RestoreSource::Nodes(nodes) = source {
+        nodes.check_history(state)?;
+        restored.may_lack_writes = apply_log(nodes, options.until, state)?;
+        restored.shortened_logs = nodes.shortened_logs();
+    }
+    Ok((restored, base, later))
+}
+
+/// Refuse a moment before a cut. Its state would lack the sessions that were removed later.
+fn check_cuts(removals: &[Removal], last: u64) -> io::Result<()> {
+    match removals.iter().max_by_key(|removal| removal.position) {
+        Some(removal) if last < removal.position => Err(invalid_input(format_args!(
+            "history before {} was removed, so the state at event {last} is incomplete; hint: restore to event {} or \
+             later, or use a backup from before the removal",
+            utc(removal.before_ms),
+            removal.position
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The removals that the source names, or else those in its events. Earlier releases omit them from manifests.
+fn known_removals(named: &[Removal], state: &StateStore) -> io::Result<Vec<Removal>> {
+    if !named.is_empty() || state.dropped() > 0 {
+        return Ok(named.to_vec());
+    }
+    let history = History::of(state.head().position, |position| state.event(position))?;
+    Ok(history.unwrap_or_default().removals)
 }
 
 fn check_version(node: &FirstNode, needed: u32, cluster: &str) -> io::Result<()> {
@@ -349,6 +426,7 @@ fn first_event(
         left_out: restored.left_out,
         incarnation: identity.incarnation.clone(),
         rank: now_ms(),
+        removals: restored.removals.clone(),
         ..Default::default()
     };
     let old = source.history()?;

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use snakepit_machine::{REMOVALS_SINCE, Removal};
+
 use super::db::StateDb;
 use super::{StateStore, columns, events};
 use crate::codec::meta::HISTORY_KEY;
@@ -32,6 +34,14 @@ impl StateStore {
             known.get_or_init(|| history);
         }
         Ok(known.get())
+    }
+
+    /// The removals of old events, the oldest first. This reads nothing in a cluster that has had none.
+    pub fn removals(&self) -> io::Result<&[Removal]> {
+        if self.head().machine_version < REMOVALS_SINCE {
+            return Ok(&[]);
+        }
+        Ok(self.history()?.map_or(&[], |history| &history.removals))
     }
 
     /// Whether the last event was written by a restore.

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use snakepit_backup::load_settings;
-use snakepit_backup::restore::{OldEvents, RestorePlan};
+use snakepit_backup::restore::{OldEvents, RemovalReport, RestorePlan};
 use snakepit_client::{Client, Member, Moment};
 use snakepit_local::{BASE_PORT, Layout, NODES, Record, settings};
 use snakepit_report::{Error, Notes, Result, tell};
@@ -72,6 +72,7 @@ impl OldData {
         }
         settings::write(layout, record)?;
         let settings = load_settings(Some(&layout.settings(record.nodes[0].id)))?;
+        let (scope, is_backup) = (plan.remove.clone(), self.source.moment.is_some());
         let restored = plan.run(self.source, settings, notes).await?;
         tell!(
             notes,
@@ -79,6 +80,12 @@ impl OldData {
             restored.events,
             restored.sessions
         );
+        if let Some(report) = RemovalReport::of(scope.as_ref(), &restored, false) {
+            for line in report.lines() {
+                tell!(notes, "{line}");
+            }
+            report.advise(is_backup, notes);
+        }
         Ok(())
     }
 }

@@ -4,6 +4,7 @@ mod keys;
 mod old_cluster;
 mod owner;
 mod rehearsal;
+mod removal;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use snakepit_bucket::{is_backup, open_for_command};
 use snakepit_client::Moment;
 use snakepit_config::Settings;
 use snakepit_evidence::bases::warn_skipped;
+use snakepit_evidence::removal::remark;
 use snakepit_evidence::source::{backup_at, data_dirs, warn_left_out};
 use snakepit_keys::KeyStore;
 use snakepit_machine::wording::without_hint;
@@ -20,12 +22,14 @@ use snakepit_report::notes::Progress;
 use snakepit_report::{Error, Notes, Result, tell};
 use snakepit_storage::DataDir;
 use snakepit_storage::file_store::Opener;
+use snakepit_storage::removal::Scope;
 use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step, StoppedNodes,
 };
 
 pub use self::owner::FileOwner;
 pub use self::rehearsal::rehearse;
+pub use self::removal::RemovalReport;
 
 /// Maximum number of names in a note. The JSON output has all.
 const NAMES_MAX: usize = 20;
@@ -83,6 +87,8 @@ pub struct RestorePlan {
     pub without_pools: bool,
     /// Whether the restored cluster replaces the old one.
     pub purpose: Purpose,
+    /// The old history to remove.
+    pub remove: Option<Scope>,
 }
 
 impl RestorePlan {
@@ -93,12 +99,20 @@ impl RestorePlan {
         settings: Settings,
         notes: Notes,
     ) -> Result<Restored> {
+        if self.remove.is_some() {
+            let settings = settings.clone();
+            let check = move || removal::check_destinations(&settings, notes);
+            tokio::task::spawn_blocking(check)
+                .await
+                .map_err(Error::failed)??;
+        }
         let options = RestoreOptions {
             until: self.at.and_then(until),
             without_pools: self.without_pools,
             purpose: old_cluster::check(&source.events, &settings, self.purpose, notes).await?,
             erased: keys::erased(self.keys.as_deref(), &source.events)?,
             leaves_events: settings.archive.local_bytes_max > 0,
+            remove: self.remove.clone(),
         };
         if let (Some(restore::Moment::TimeMs(time_ms)), Some(end)) = (options.until, &source.moment)
             && time(time_ms) > *end
@@ -133,12 +147,47 @@ impl RestorePlan {
                 restored.in_archive
             );
         }
-        if restored.replaces && !archive.is_empty() {
+        if restored.replaces && !archive.is_empty() && restored.rewrite.is_none() {
             tell!(
                 notes,
                 "warning: the restored cluster will take over the archive in {archive}, and the old one can then no longer upload there\nhint: if this is a drill, don't start the node; delete the new data directory, and restore again with --copy"
             );
         }
+        Ok(restored)
+    }
+
+    /// Restore into a temporary directory and delete it again, unless `interrupted` ends first.
+    pub async fn dry_run(
+        self,
+        source: OldEvents,
+        interrupted: impl Future<Output = ()>,
+        notes: Notes,
+    ) -> Result<Restored> {
+        let options = RestoreOptions {
+            until: self.at.and_then(until),
+            without_pools: self.without_pools,
+            purpose: Purpose::Copy,
+            erased: keys::erased(self.keys.as_deref(), &source.events)?,
+            leaves_events: false,
+            remove: self.remove,
+        };
+        let (is_backup, source) = (source.moment.is_some(), source.events);
+        let cluster_id = source.cluster_id().to_owned();
+        let work = move |node: &FirstNode, proceed: &rehearsal::Proceed<'_>| {
+            let mut progress = progress(source.position(), notes);
+            restore::restore(&source, node, options, &mut |step, _| {
+                progress(step);
+                proceed()
+            })
+        };
+        let restored = rehearsal::on_temporary_node(cluster_id, work, interrupted).await?;
+        // No jobs are paused, and no keys were read.
+        let told = Restored {
+            open_jobs: 0,
+            schedules: 0,
+            ..restored.clone()
+        };
+        report(&told, is_backup, notes);
         Ok(restored)
     }
 
@@ -208,6 +257,14 @@ fn report(restored: &Restored, is_backup: bool, notes: Notes) {
             notes,
             "warning: the backup begins with a base, so the restored cluster lacks the history up to event {}",
             restored.lost
+        );
+    }
+    if restored.rewrite.is_none()
+        && let Some(remark) = remark(&restored.removals)
+    {
+        tell!(
+            notes,
+            "{remark} from the source, and the restored log says so too"
         );
     }
     if restored.left_out > 0 {
@@ -324,6 +381,8 @@ fn progress(last: u64, notes: Notes) -> impl FnMut(Step) {
         ),
         Step::IndexesRead(count) => progress.indexes(count),
         Step::Searched(position) => progress.events("searched for erasures in", position, last),
+        Step::Scanned(position) => progress.events("searched for old history in", position, last),
+        Step::Rewritten(position) => progress.events("rewrote", position, last),
         Step::Loaded(position) => progress.events("replayed", position, last),
         _ => {}
     }

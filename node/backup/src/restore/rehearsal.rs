@@ -1,5 +1,6 @@
 //! Restores a backup into a temporary directory, and deletes it again.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,30 +54,13 @@ pub async fn rehearse(
         leaves_events: true,
         ..RestoreOptions::default()
     };
-    let dir =
-        tempfile::tempdir().map_err(Error::file("create a directory in", &std::env::temp_dir()))?;
-    let space = SpaceLimit::of(dir.path());
-    let node = FirstNode {
-        dir: dir.path().join("data"),
-        cluster_id: manifest.cluster_id.clone(),
-        id: 1,
-        address: NodeAddress::default(),
-        machine_version: *snakepit_machine::VERSIONS.end(),
-    };
     let folder = keys.map(Path::to_owned);
     let key = keys.map(|keys| keys.join(SIGNING_KEY));
     let wrong_key = key.filter(|key| keys::has_signed(key, &source) == Some(false));
-    let stop = Arc::new(AtomicBool::new(false));
-    let stopped = stop.clone();
-    let mut work = tokio::task::spawn_blocking(move || {
-        let proceed = || match stopped.load(Ordering::Relaxed) {
-            true => Err(std::io::Error::other("the rehearsal was stopped")),
-            false => Ok(()),
-        };
+    let work = move |node: &FirstNode, proceed: &Proceed<'_>| {
         let (mut progress, mut missing) = (progress(source.position(), notes), 0);
-        let restored = restore::restore(&source, &node, options, &mut |step, state| {
+        let restored = restore::restore(&source, node, options, &mut |step, state| {
             proceed()?;
-            space.check()?;
             match step {
                 // The keys stay where they are, because nobody would overwrite these copies.
                 Step::Recorded => {
@@ -102,18 +86,10 @@ pub async fn rehearse(
             next = events.last().map_or(u64::MAX, |last| last.position + 1);
             progress.events("checked", next - 1, restored.in_archive);
         }
-        Ok::<_, std::io::Error>((restored, missing))
-    });
-    let result = tokio::select! {
-        result = &mut work => result,
-        () = interrupted => {
-            stop.store(true, Ordering::Relaxed);
-            // It may be waiting for a bucket.
-            let ended = tokio::time::timeout(STOP_TIMEOUT, work).await;
-            ended.map_err(|_| failed!("the rehearsal was stopped"))?
-        }
+        Ok((restored, missing))
     };
-    let (restored, missing) = result.map_err(Error::failed)?.map_err(Error::failed)?;
+    let (restored, missing) =
+        on_temporary_node(manifest.cluster_id.clone(), work, interrupted).await?;
     if restored.lost > 0 {
         tell!(
             notes,
@@ -143,4 +119,43 @@ pub async fn rehearse(
         return Err(failed!("{key} is missing, or did not sign this backup").hint(REPAIR));
     }
     Ok((manifest, restored, missing))
+}
+
+/// Fails once the work has to stop: it was interrupted, or the disk is short of space.
+pub(super) type Proceed<'a> = dyn Fn() -> io::Result<()> + 'a;
+
+/// Do blocking work with a node in a temporary directory, which is deleted afterwards.
+pub(super) async fn on_temporary_node<T: Send + 'static>(
+    cluster_id: String,
+    work: impl FnOnce(&FirstNode, &Proceed<'_>) -> io::Result<T> + Send + 'static,
+    interrupted: impl Future<Output = ()>,
+) -> Result<T> {
+    let dir =
+        tempfile::tempdir().map_err(Error::file("create a directory in", &std::env::temp_dir()))?;
+    let space = SpaceLimit::of(dir.path());
+    let node = FirstNode {
+        dir: dir.path().join("data"),
+        cluster_id,
+        id: 1,
+        address: NodeAddress::default(),
+        machine_version: *snakepit_machine::VERSIONS.end(),
+    };
+    let stop = Arc::new(AtomicBool::new(false));
+    let stopped = stop.clone();
+    let mut work = tokio::task::spawn_blocking(move || {
+        work(&node, &|| match stopped.load(Ordering::Relaxed) {
+            true => Err(io::Error::other("the rehearsal was stopped")),
+            false => space.check(),
+        })
+    });
+    let result = tokio::select! {
+        result = &mut work => result,
+        () = interrupted => {
+            stop.store(true, Ordering::Relaxed);
+            // It may be waiting for a bucket.
+            let ended = tokio::time::timeout(STOP_TIMEOUT, work).await;
+            ended.map_err(|_| failed!("the rehearsal was stopped"))?
+        }
+    };
+    result.map_err(Error::failed)?.map_err(Error::failed)
 }

@@ -4,11 +4,12 @@ use std::cmp::Reverse;
 
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 use snakepit_client::{CallQuery, Client, ClientError, ListedCall};
+use snakepit_evidence::removal;
 use snakepit_report::notes::Progress;
 
 use crate::input::{or_unlimited, time_ms};
 use crate::output::{Cell, Column, Tone, print_note, warn};
-use crate::shared::user_filter;
+use crate::shared::{removed_history, user_filter};
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
@@ -124,6 +125,9 @@ async fn ended(
                 note!("showing only the last {limit} finished calls; --limit 0 lists all");
             } else if !context.globals.is_calls_since_given {
                 note!("showing only the last day's finished calls; --since reaches further back");
+            }
+            if !has_more {
+                removed_history::note_since(&removal::of_cluster(client).await, query.since_ms);
             }
             if calls.is_empty() {
                 note!("pools do not record finished calls while their journal is off");

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use serde_json::json;
 use snakepit_backup::load_settings;
-use snakepit_backup::restore::{OldEvents, RestorePlan};
+use snakepit_backup::restore::{OldEvents, RemovalReport, RestorePlan};
 use snakepit_report::format::{time, without_fraction};
 use snakepit_storage::restore::Purpose;
 
-use crate::input::MomentArg;
+use crate::input::signals::interrupted;
+use crate::input::{MomentArg, RemovalArgs};
 use crate::output::print_note;
 use crate::{Context, Result, note};
 
@@ -34,13 +35,23 @@ pub(crate) struct Args {
     /// Pass 0 to remove the cluster's pools, so that none of their workers start [default: keep the pools]
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=0), value_name = "0")]
     workers: Option<u32>,
+    #[command(flatten)]
+    removal: RemovalArgs,
+    /// Only show what would be removed and kept. This restores into a temporary directory, and ignores --config
+    #[arg(long, requires = "removal")]
+    dry_run: bool,
 }
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
-    let settings = load_settings(args.config.as_deref())?;
-    let at = args.at.map(|at| at.0);
+    let settings = (!args.dry_run).then(|| load_settings(args.config.as_deref()));
+    let settings = settings.transpose()?;
+    let (at, scope) = (args.at.map(|at| at.0), args.removal.scope());
     let source = OldEvents::open(&args.sources, at, print_note)?;
-    let cluster_id = settings.node.cluster_id.clone();
+    let cluster_id = match &settings {
+        Some(settings) => settings.node.cluster_id.clone(),
+        None => source.events.cluster_id().to_owned(),
+    };
+    let is_backup = source.moment.is_some();
     let moment = source.moment.clone().filter(|_| at.is_none());
     let plan = RestorePlan {
         at,
@@ -51,35 +62,54 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         } else {
             Purpose::Replace
         },
+        remove: scope.clone(),
     };
-    let restored = plan.run(source, settings, print_note).await?;
+    let restored = match settings {
+        Some(settings) => plan.run(source, settings, print_note).await?,
+        None => plan.dry_run(source, interrupted(), print_note).await?,
+    };
     let moment = moment.unwrap_or_else(|| time(restored.time_ms));
-    let sentence = format!(
-        "restored cluster {cluster_id} as it was at {}: {} events, {} sessions",
+    let mut lines = vec![format!(
+        "{} cluster {cluster_id} as it was at {}: {} events, {} sessions",
+        if args.dry_run {
+            "would restore"
+        } else {
+            "restored"
+        },
         without_fraction(&moment),
         restored.events,
         restored.sessions
-    );
-    context.done(
-        &sentence,
-        &json!({
-            "cluster_id": cluster_id,
-            "time": moment,
-            "events": restored.events,
-            "sessions": restored.sessions,
-            "base": restored.base,
-            "in_archive": restored.in_archive,
-            "lost": restored.lost,
-            "left_out": restored.left_out,
-            "may_lack_writes": restored.may_lack_writes,
-            "replaces": restored.replaces,
-            "erased": restored.erased,
-            "without_keys": restored.without_keys,
-            "users": restored.users,
-            "open_jobs": restored.open_jobs,
-            "jobs_paused": restored.open_jobs > 0 || restored.schedules > 0,
-        }),
-    )?;
+    )];
+    let mut json = json!({
+        "cluster_id": cluster_id,
+        "time": moment,
+        "events": restored.events,
+        "sessions": restored.sessions,
+        "base": restored.base,
+        "in_archive": restored.in_archive,
+        "lost": restored.lost,
+        "left_out": restored.left_out,
+        "may_lack_writes": restored.may_lack_writes,
+        "replaces": restored.replaces,
+        "erased": restored.erased,
+        "without_keys": restored.without_keys,
+        "users": restored.users,
+        "open_jobs": restored.open_jobs,
+        "jobs_paused": restored.open_jobs > 0 || restored.schedules > 0,
+    });
+    let report = RemovalReport::of(scope.as_ref(), &restored, args.dry_run);
+    if let Some(report) = &report {
+        lines.extend(report.lines());
+        (json["dry_run"], json["removal"]) = (args.dry_run.into(), report.json());
+    }
+    context.done_in_lines(lines, &json)?;
+    if let Some(report) = &report {
+        report.advise(is_backup, print_note);
+    }
+    if args.dry_run {
+        note!("this was a dry run: the removal passed its checks, and nothing was restored");
+        return Ok(());
+    }
     if restored.replaces {
         note!(
             "the nodes of the old cluster must never start again: move their data directories away"

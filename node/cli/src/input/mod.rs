@@ -8,6 +8,7 @@ pub(crate) mod login;
 mod moment;
 mod parameters;
 pub(crate) mod parsing;
+mod removal;
 pub(crate) mod signals;
 
 pub(crate) use snakepit_report::times::time_ms;
@@ -16,3 +17,4 @@ pub(crate) use self::arguments::{duration, millis, or_unlimited, pair, value};
 pub(crate) use self::globals::{ConsistencyArg, Globals};
 pub(crate) use self::moment::{MomentArg, start_time_ms};
 pub(crate) use self::parameters::Parameters;
+pub(crate) use self::removal::RemovalArgs;

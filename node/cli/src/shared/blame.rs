@@ -3,7 +3,7 @@
 use serde_json::{Map, Value as Json, json};
 use snakepit_evidence::journal::{JournalJob, arguments_text, journal};
 use snakepit_evidence::writes::{added_items, latest, variable, versions};
-use snakepit_evidence::{list_change_text, value_json};
+use snakepit_evidence::{list_change_text, removal, value_json};
 use snakepit_machine::{CallRecord, Event, Payload};
 
 use super::reads;
@@ -138,8 +138,10 @@ pub(crate) async fn blame(
     if events.is_empty() {
         let variable = variable.unwrap_or("any variable");
         let version = version.map_or(String::new(), |version| format!(" at version {version}"));
+        let remark = removal::remark(&removal::of_cluster(&client).await);
+        let reason = remark.map_or(String::new(), |remark| format!("; {remark}"));
         return Err(failed!(
-            "the log has no write of {variable}{version} in session {session}"
+            "the log has no write of {variable}{version} in session {session}{reason}"
         ));
     }
     let mut writes = Vec::new();

@@ -1,16 +1,25 @@
 //! Says where to find what a deleted session held.
 
-use snakepit_client::ClientError;
+use snakepit_client::{Client, ClientError};
+use snakepit_evidence::removal;
 use snakepit_machine::wording::MissingObject;
 
-use crate::Error;
+use crate::{Error, Result};
 
-/// The error for a request that inspects a session. An expired session keeps the node's hint.
-pub(crate) fn explain(error: ClientError, id: &str) -> Error {
-    match error.missing() {
-        Some(MissingObject::Session) => Error::from(error).hint(format!(
-            "if it was deleted, `snakepit log replay -s {id}` still shows its history, and `snakepit job show NAME@{id}` its jobs"
-        )),
-        _ => error.into(),
+/// Explain the error of a request that inspects a session. An expired session keeps the node's hint.
+pub(crate) async fn explain<T>(
+    client: &Client,
+    result: Result<T, ClientError>,
+    id: &str,
+) -> Result<T> {
+    match result {
+        Err(error) if error.missing() == Some(MissingObject::Session) => {
+            let remark = removal::remark(&removal::of_cluster(client).await);
+            let limit = remark.map_or(String::new(), |remark| format!(", but {remark}"));
+            Err(Error::from(error).hint(format!(
+                "if it was deleted, `snakepit log replay -s {id}` still shows its history, and `snakepit job show NAME@{id}` its jobs{limit}"
+            )))
+        }
+        result => Ok(result?),
     }
 }

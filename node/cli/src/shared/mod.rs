@@ -6,6 +6,7 @@ pub(crate) mod job_search;
 pub(crate) mod local_cluster;
 pub(crate) mod missing_session;
 mod reads;
+pub(crate) mod removed_history;
 pub(crate) mod rollout;
 pub(crate) mod tool_results;
 pub(crate) mod user_filter;

@@ -4,6 +4,7 @@ use prost::Message as _;
 use serde_json::Value as Json;
 use snakepit_client::{CallAnswer, Client, EndedAs, EventQuery, JobId, ListedCall};
 use snakepit_evidence::journal::Journal;
+use snakepit_evidence::removal;
 use snakepit_machine::{Event, SEALED_PREFIX};
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 
@@ -35,9 +36,14 @@ pub(crate) async fn page(request: Request) -> Result {
         above = above + " / " + session_link(session);
     }
     let facts = match call.call_id.is_empty() {
-        true => Block::note(format!(
-            "Call {id} is not in the journal. Either it is still running, its pool's journal is off, or it does not exist."
-        )),
+        true => {
+            let remark = removal::remark(&removal::of_cluster(&client).await);
+            let removed = remark.map(|remark| format!(" It may also be too old: {remark}."));
+            Block::note(format!(
+                "Call {id} is not in the journal. Either it is still running, its pool's journal is off, or it does not exist.{}",
+                removed.unwrap_or_default()
+            ))
+        }
         false => facts(&journal, ended_as),
     };
     let if_empty = match has_more {

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use futures_util::future::join_all;
 use snakepit_client::{CallCursor, CallQuery, ListedCall};
 
-use super::{ROWS, UNFINISHED_SEARCH, call, nodes, older_link, time_zone};
+use super::{ROWS, UNFINISHED_SEARCH, call, nodes, older_link, removed_history, time_zone};
 use crate::events::{call_link, who};
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text};
 use crate::links::{field, link, session_link};
@@ -110,13 +110,17 @@ async fn ended(request: &Request, query: &CallQuery, from: CallCursor) -> Vec<Bl
     let older = |next: CallCursor| older_link(label, rows, next.to, |label| step(label, next));
     let newest = (from.to > 0).then(|| step("Newest calls", CallCursor::default()));
     let table = Table::new("Finished calls", COLUMNS, found.calls.iter().map(row));
-    vec![
+    let mut blocks = vec![
         table.or(match found.next {
             Some(_) => UNFINISHED_SEARCH,
             None => "No calls found. Pools do not record calls while their journal is off.",
         }),
         Block::steps([newest, found.next.map(older)]),
-    ]
+    ];
+    if found.next.is_none() {
+        blocks.extend(removed_history(request, query.since_ms).await);
+    }
+    blocks
 }
 
 fn row(call: &ListedCall) -> Vec<Text> {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use snakepit_client::{Client, ClientError, EventQuery, Session, SessionQuery, StatusResponse};
+use snakepit_evidence::removal;
 
 use super::nodes::{self, Node};
 use super::{ROWS, activity, attention, jobs, schedules};
@@ -78,6 +79,8 @@ async fn facts(status: &StatusResponse, nodes: &BTreeMap<u64, Node>) -> Vec<Bloc
         ("Log", log),
     ];
     facts.extend(agreement(nodes).await.map(|text| ("Node logs", text)));
+    let removals = status.history.iter().flat_map(|history| &history.removals);
+    facts.extend(removals.map(|record| ("Removal", Text::plain(removal::describe(record)))));
     facts.extend([
         ("Last backup", backup),
         ("Release", Text::plain(&status.version)),

@@ -5,7 +5,7 @@ use snakepit_evidence::event::EventJson;
 use snakepit_evidence::filter;
 use snakepit_machine::Payload;
 
-use super::{ROWS, UNFINISHED_SEARCH, older_link, time_zone, values};
+use super::{ROWS, UNFINISHED_SEARCH, older_link, removed_history, time_zone, values};
 use crate::events;
 use crate::html::{Block, Field, Form, Page, Problem, Result, Text, count};
 use crate::links::{self, field, link};
@@ -73,7 +73,11 @@ pub(crate) async fn page(request: Request) -> Result {
         to => format!("Log up to event {}", count(to)),
     });
     let page = page.part("filters", "", [filters(&request).into(), time_zone()]);
-    let page = page.part("omissions", "", omissions(&request, &query.filter));
+    let mut omissions = omissions(&request, &query.filter);
+    if next.is_none() {
+        omissions.extend(removed_history(&request, query.filter.since_ms).await);
+    }
+    let page = page.part("omissions", "", omissions);
     let page = page.part("events", "", [table, Block::steps(steps)]);
     Ok(if to == 0 { page.live(live) } else { page })
 }

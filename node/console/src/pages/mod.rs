@@ -19,7 +19,11 @@ pub(crate) mod tools;
 pub(crate) mod values;
 pub(crate) mod variable;
 
+use snakepit_client::Moment;
+use snakepit_evidence::removal;
+
 use crate::html::{Block, Text, count};
+use crate::request::Request;
 
 /// Maximum number of rows of a table.
 const ROWS: u32 = 50;
@@ -39,4 +43,13 @@ fn older_link(label: &str, rows: usize, next: u64, link: impl Fn(&str) -> Text) 
     }
     let searched = format!("Searched back to event {}. ", count(next + 1));
     Text::dim(searched) + link("Search further back →")
+}
+
+/// A note for a search that has gone back to a time, if history was removed there.
+async fn removed_history(request: &Request, since_ms: u64) -> Option<Block> {
+    let removals = removal::of_cluster(&request.client).await;
+    let remark = removal::remark_at(&removals, Moment::TimeMs(since_ms))?;
+    Some(Block::dim(format!(
+        "Old sessions and calls may be missing, because {remark}."
+    )))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use snakepit_client::{SessionView, VariableView, ViewSessionRequest};
+use snakepit_evidence::removal;
 
 use super::values::{self, VALUE_CHARS};
 use super::{ROWS, jobs};
@@ -53,8 +54,11 @@ pub(crate) async fn page(request: Request) -> Result {
     let live = live::start(&request, Subject::Session(id)).await?;
     let view = view_at(&request, &address, address.at).await?;
     if view.last_position == 0 {
+        let removals = removal::of_cluster(&request.client).await;
+        let problem = removal::of_missing_session(&removals, id);
+        let problem = problem.unwrap_or_else(|| format!("session {id} has never existed"));
         return Err(Problem::not_found(format!(
-            "session {id} has never existed; hint: search for it on the Cluster page"
+            "{problem}; hint: search for it on the Cluster page"
         )));
     }
     let other = match address.compare {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_client::JobId;
-use snakepit_machine::wording::{split_hint, without_hint};
-use snakepit_machine::{JobRow, JobRows as _, JobState, RejectionKind, check_job_name};
+use snakepit_evidence::removal::remark;
+use snakepit_machine::wording::{join_hint, split_hint, without_hint};
+use snakepit_machine::{JobRow, JobRows as _, JobState, Rejection, RejectionKind, check_job_name};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::{GetJobRequest, Job};
 use snakepit_raft::{JobWatch, ReadError};
@@ -46,7 +47,10 @@ impl Jobs {
                 if request.with_history && not_found.kind == RejectionKind::NotFound =>
             {
                 let job = Box::pin(self.past_job(context, request, barrier.time_ms)).await?;
-                return Ok((barrier.index, job.ok_or(not_found)?));
+                return match job {
+                    Some(job) => Ok((barrier.index, job)),
+                    None => Err(self.with_removal(not_found).await.into()),
+                };
             }
             row_and_job => row_and_job?,
         };
@@ -85,6 +89,21 @@ impl Jobs {
         }
         add_warning(&mut job);
         Ok((index, job))
+    }
+
+    /// Adds to the rejection of a search in the log that the job may have been removed.
+    async fn with_removal(&self, mut not_found: Rejection) -> Rejection {
+        let read = self
+            .replica
+            .read_blocking(|state| Ok(remark(state.removals()?)));
+        if let Ok(Some(remark)) = read.await {
+            let hint = format!("{remark}, with the jobs of sessions that had ended by then");
+            not_found.message = match split_hint(&not_found.message) {
+                (message, None) => join_hint(message, &hint),
+                (message, Some(other)) => join_hint(message, &format!("{other}; {hint}")),
+            };
+        }
+        not_found
     }
 
     /// Rebuilds a job that only the log has, with the values that the caller may see.

@@ -76,6 +76,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         line: history.line,
         rank: history.rank,
         is_copy: history.is_copy,
+        removals: history.removals,
     });
     let pauses = replica.read_blocking(|state| Ok(state.rows().pauses()?));
     let pauses = pauses.await.unwrap_or_default();

@@ -24,11 +24,12 @@ snakepit_machine::text_enum! {
         Fifth = "snakepit-export/5",
         Sixth = "snakepit-export/6",
         Seventh = "snakepit-export/7",
+        Eighth = "snakepit-export/8",
     }
 }
 
 /// Each format, and the fields that its verifiers know. These files never change, so a new field needs a new format.
-const FORMATS: [(ExportFormat, &str); 7] = [
+const FORMATS: [(ExportFormat, &str); 8] = [
     (ExportFormat::First, include_str!("first_format.txt")),
     (ExportFormat::Second, include_str!("second_format.txt")),
     (ExportFormat::Third, include_str!("third_format.txt")),
@@ -36,6 +37,7 @@ const FORMATS: [(ExportFormat, &str); 7] = [
     (ExportFormat::Fifth, include_str!("fifth_format.txt")),
     (ExportFormat::Sixth, include_str!("sixth_format.txt")),
     (ExportFormat::Seventh, include_str!("seventh_format.txt")),
+    (ExportFormat::Eighth, include_str!("eighth_format.txt")),
 ];
 const LATEST: usize = FORMATS.len() - 1;
 
@@ -90,6 +92,14 @@ impl ExportFormat {
             Form::Cloudevents => Self::Second,
             // Its tables have more columns than those of the second format.
             Form::Parquet => Self::Third,
+        }
+    }
+
+    /// The format for any part of a log with removals. Earlier verifiers would accept one without removed events as untouched.
+    pub fn with_removals(self) -> Self {
+        match (self as usize) < Self::Eighth as usize {
+            true => Self::Eighth,
+            false => self,
         }
     }
 
@@ -168,7 +178,8 @@ mod tests {
                 "35b03f5d44ce4ec9",
                 "c7e72eb054fdae6c",
                 "241b97529f3a17b9",
-                "1bf0165b108d09ef"
+                "1bf0165b108d09ef",
+                "b45847a6f7c98526"
             ],
             "{ADVICE}"
         );

@@ -84,7 +84,10 @@ pub async fn write_file(
         }
     }
     let head = source.tree_head(end).await?;
-    let format = writer.format;
+    let format = match head.removals.is_empty() {
+        true => writer.format,
+        false => writer.format.with_removals(),
+    };
     let (mut bytes, mut sha256) = writer.finish(&head)?;
     if form == Form::Parquet {
         parquet::pack(&lines, path, with_values)?;
@@ -108,6 +111,9 @@ pub async fn write_file(
     });
     if with_values {
         manifest["values"] = json!(true);
+    }
+    if !head.removals.is_empty() {
+        manifest["removals"] = json!(head.removals);
     }
     if !head.note.is_empty() {
         manifest["checkpoint"] = json!(head.note);

@@ -27,9 +27,10 @@ pub(crate) fn change(payload: &Payload, chars_max: usize) -> String {
         Payload::ProgramExtended(body) => {
             format!("{} until {}", body.program_id, time(body.deadline_ms))
         }
-        Payload::SessionTouched(_) | Payload::SessionDeleted(_) | Payload::OutageEnded(_) => {
-            String::new()
-        }
+        Payload::EventRemoved(_)
+        | Payload::SessionTouched(_)
+        | Payload::SessionDeleted(_)
+        | Payload::OutageEnded(_) => String::new(),
         Payload::SessionTtlSet(body) => format!("ttl {}", human_ms(body.ttl_ms)),
         Payload::SessionExpired(body) => format!("at {}", time(body.deadline_ms)),
         // The value is cut, not the version after it.
@@ -122,9 +123,19 @@ pub(crate) fn change(payload: &Payload, chars_max: usize) -> String {
         Payload::UserRemoved(body) => body.name.clone(),
         Payload::ClusterRestored(body) => {
             let position = body.position;
-            match body.left_out {
+            let text = match body.left_out {
                 0 => format!("{} up to {position}", body.source),
                 left_out => format!("{} up to {position}, without {left_out} later", body.source),
+            };
+            match body.removals.iter().map(|it| it.before_ms).max() {
+                None => text,
+                Some(cut_ms) => {
+                    return format!(
+                        "{}; history before {} was removed",
+                        cut(&text, chars_max),
+                        time(cut_ms)
+                    );
+                }
             }
         }
         Payload::WorkerBound(body) => {

@@ -25,7 +25,6 @@ use crate::checkpoint::Checkpoint;
 use crate::event::put_fields;
 use crate::export::decode_whole;
 
-const FORMAT: &str = "snakepit-receipt/1";
 /// How a receipt of any format begins.
 const MAGIC: &str = r#"{"format":"snakepit-receipt/"#;
 /// What every receipt says that it leaves out. Verifiers compare this text.
@@ -83,7 +82,7 @@ pub async fn write(
         failed!("this node cannot issue receipts").hint("connect to a node of 0.6.0 or later")
     })?;
     let mut header = Header {
-        format: FORMAT,
+        format: statement.format(),
         omits: OMITS,
         statement: &tree.statement,
         checkpoint: &tree.note,

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::io;
 
 use serde::{Deserialize, Serialize};
-use snakepit_machine::{Payload, RowsExt as _};
+use snakepit_machine::{Payload, Removal, RowsExt as _};
 use snakepit_proto::{hex, release_id};
 use snakepit_storage::StateStore;
 use snakepit_storage::state_store::is_lost;
 
-use super::FORMAT;
 use crate::checkpoint::{Checkpoint, SigningKey, sign_note};
 use crate::log::{EventLog as _, decode};
 
@@ -32,6 +31,9 @@ pub struct Statement {
     revision: u64,
     /// Hexadecimal digests. The events that have them can't be disclosed, because they also have the pool's settings.
     pub releases: BTreeSet<String>,
+    /// The removals of old history. Earlier sessions with this id may be missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removals: Vec<Removal>,
 }
 
 impl Statement {
@@ -46,6 +48,7 @@ impl Statement {
             size: tree.size,
             root: hex(&tree.root),
             session: session.to_owned(),
+            removals: state.removals()?.to_vec(),
             ..Self::default()
         };
         let mut codes = BTreeSet::new();
@@ -107,9 +110,17 @@ impl Statement {
         Ok(())
     }
 
+    /// The format of its receipt. Verifiers of the first one would overlook removals.
+    pub(super) fn format(&self) -> &'static str {
+        match self.removals.is_empty() {
+            true => "snakepit-receipt/1",
+            false => "snakepit-receipt/2",
+        }
+    }
+
     /// The statement as a note. Its first line keeps it from passing as a checkpoint.
     pub fn to_note(&self, key: Option<&SigningKey>) -> String {
-        let text = format!("{FORMAT}\n{}\n", serde_json::json!(self));
+        let text = format!("{}\n{}\n", self.format(), serde_json::json!(self));
         match key {
             Some(key) => sign_note(&text, key),
             None => text,

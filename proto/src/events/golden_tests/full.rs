@@ -216,6 +216,7 @@ pub(super) fn log() -> Vec<(String, Event)> {
         rank: 1_700_000_000_000,
         incarnation: "2c3d".into(),
         is_copy: true,
+        removals: Vec::new(),
     });
     log.add("", "ranked", restored, None);
     let mut trimmed = super::committed::list_changed();
@@ -235,7 +236,33 @@ pub(super) fn log() -> Vec<(String, Event)> {
         log.add("u", suffix, payload, None);
     }
     add_extensions(&mut log);
+    add_removal(&mut log);
     log.events
+}
+
+fn add_removal(log: &mut Log) {
+    log.add("", "", Payload::EventRemoved(stored::EventRemoved {}), None);
+    let removal = stored::Removal {
+        before_ms: 1_600_000_000_000,
+        position: 5,
+        events: 1,
+        named_sessions: 2,
+        old_size: 7,
+        old_root: "4e".repeat(32),
+        former_ids: vec!["0a1b".into()],
+        time_ms: 1_700_000_000_000,
+    };
+    let restored = Payload::ClusterRestored(stored::ClusterRestored {
+        source: "c-1".into(),
+        position: 7,
+        left_out: 300,
+        line: "0a1b".into(),
+        rank: 1_700_000_000_000,
+        incarnation: "2c3d".into(),
+        is_copy: true,
+        removals: vec![removal],
+    });
+    log.add("", "rewritten", restored, None);
 }
 
 fn add_extensions(log: &mut Log) {

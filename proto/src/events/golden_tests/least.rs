@@ -166,6 +166,8 @@ pub(super) fn log() -> Vec<(String, stored::Event)> {
     log.put("u", "SessionExtended", extended);
     let extended = Payload::ProgramExtended(Default::default());
     log.put("", "ProgramExtended", extended);
+    let removed = Payload::EventRemoved(Default::default());
+    log.put("", "EventRemoved", removed);
     log.0
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use snakepit_machine::AUTOMATIC_VERSION_MAX;
 use snakepit_proto::peer;
 
 use crate::clock::ClusterClock;
@@ -106,7 +107,8 @@ impl Reports {
             report.map_or(current, |report| report.machine_version)
         });
         let supported = supported.min().unwrap_or(self.machine_version_max);
-        supported.min(self.machine_version_max).max(current)
+        let supported = supported.min(self.machine_version_max);
+        supported.min(AUTOMATIC_VERSION_MAX).max(current)
     }
 
     /// Whether this node, or a member that has sent a report, does not support a version of the state machine.
@@ -183,6 +185,15 @@ mod tests {
             2,
             "there are no other members"
         );
+    }
+
+    #[test]
+    fn only_a_restore_begins_the_version_of_removals() {
+        let version = snakepit_machine::REMOVALS_SINCE;
+        let reports = Reports::new(reports().clock, version);
+        reports.record(2, report(version, false));
+        assert_eq!(reports.machine_version(&[2], 1), version - 1);
+        assert_eq!(reports.machine_version(&[2], version), version);
     }
 
     #[test]

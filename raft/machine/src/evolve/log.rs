@@ -35,3 +35,13 @@ pub(super) fn backed_up(fold: &mut Fold<'_>, position: u64) -> Result<(), RowsEr
     fold.rows.put(RowKey::Backup, Row::Backup(row));
     Ok(())
 }
+
+pub(super) fn restored(fold: &mut Fold<'_>, body: &stored::ClusterRestored) {
+    // Only the new node is a member. The next change of the nodes begins with the members.
+    fold.rows.delete(RowKey::Nodes);
+    // Earlier backups have the old log, and are about to be deleted.
+    let has_rewritten = |last: &stored::Removal| last.old_size >= body.position;
+    if body.removals.last().is_some_and(has_rewritten) {
+        fold.rows.delete(RowKey::Backup);
+    }
+}

@@ -108,8 +108,8 @@ fn apply(mut fold: Fold<'_>) -> Result<(), RowsError> {
         Payload::OutageEnded(body) => outage::ended(&mut fold, body.grace_max_ms)?,
         Payload::UserPut(body) => user::put(&mut fold, body)?,
         Payload::UserRemoved(body) => user::removed(&mut fold, &body.name)?,
-        // Only the new node is a member. The next change of the nodes begins with the members.
-        Payload::ClusterRestored(_) => fold.rows.delete(RowKey::Nodes),
+        Payload::ClusterRestored(body) => log::restored(&mut fold, body),
+        Payload::EventRemoved(_) => {}
         Payload::JobSubmitted(body) => job::change(&mut fold, |jobs| jobs.submitted(body))?,
         Payload::JobDue(body) => job::change(&mut fold, |jobs| jobs.due(body))?,
         Payload::JobStarted(body) => job::change(&mut fold, |jobs| jobs.started(body))?,
@@ -149,7 +149,7 @@ impl<'a> Fold<'a> {
         };
         head.position = event.position;
         head.time_ms = event.time_ms;
-        if event.session_id.is_empty() {
+        if event.session_id.is_empty() && !matches!(event.payload, Payload::EventRemoved(_)) {
             head.revision = event.revision;
         }
         Ok(Self {

@@ -6,6 +6,8 @@ use serde_json::{Value as Json, json};
 use snakepit_admin::status::{NodeStatus, check_service, fetch, statuses};
 use snakepit_admin::{capacity, problems, uploads, wait};
 use snakepit_client::{ClientError, StatusResponse};
+use snakepit_evidence::removal;
+use snakepit_machine::Removal;
 use snakepit_report::format::human_ms;
 
 use crate::input::duration;
@@ -164,6 +166,15 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     ("", "workers_ready", |n| json(n, |s| s.workers_ready)),
 ];
 
+/// Only a cluster with removed history has this field.
+const REMOVALS: Column<NodeStatus> = ("", "removals", |n| {
+    cell(n, |s| Cell::json(json!(removals_of(s))))
+});
+
+fn removals_of(status: &StatusResponse) -> &[Removal] {
+    status.history.as_ref().map_or(&[], |it| &it.removals)
+}
+
 /// Titles of the columns that `status` shows without `--wide`.
 const LISTED: [&str; 10] = [
     "node",
@@ -199,7 +210,16 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
             error.hint("start a cluster with `snakepit cluster up`, or set --endpoints or --dir")
         );
     }
-    context.table_of(&LISTED, COLUMNS, &nodes)?;
+    let removals = statuses(&nodes).map(removals_of).find(|it| !it.is_empty());
+    let columns = [COLUMNS, removals.map(|_| REMOVALS).as_slice()].concat();
+    context.table_of(&LISTED, &columns, &nodes)?;
+    for record in removals
+        .into_iter()
+        .flatten()
+        .filter(|_| !context.is_json())
+    {
+        line(&removal::describe(record))?;
+    }
     if let Some(usage) = capacity::fullest_disk(&nodes).filter(|_| !context.is_json()) {
         line(&usage)?;
     }

@@ -17,10 +17,10 @@ use super::status::COLUMNS;
 use super::workers::PoolArgs;
 use super::{monitor, workers};
 use crate::input::signals::{stop_requested, stop_signals};
-use crate::input::{MomentArg, duration};
+use crate::input::{MomentArg, RemovalArgs, duration};
 use crate::output::{objects, print_note};
 use crate::shared::local_cluster::{ClusterDir, note_addresses, stop_nodes};
-use crate::{Context, Result, note};
+use crate::{Context, Error, Result, note};
 
 /// Titles of the columns that are printed when the nodes are ready.
 const TITLES: [&str; 5] = ["node", "role", "workers", "client", "web"];
@@ -60,6 +60,8 @@ pub(crate) struct Args {
     /// Key directory written by `snakepit backup --keys`
     #[arg(long, value_name = "DIR", requires = "from")]
     keys: Option<PathBuf>,
+    #[command(flatten)]
+    removal: RemovalArgs,
     /// Return once the cluster is ready, and leave it running in the background
     #[arg(long)]
     detach: bool,
@@ -69,12 +71,18 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
+    let remove = args.removal.scope();
+    if remove.is_some() && args.from.is_none() {
+        return Err(Error::usage("history is only removed during a restore")
+            .hint("stop the cluster, pass its directory with --from, and a new one with --dir"));
+    }
     let layout = args.cluster.layout()?;
     let plan = RestorePlan {
         at: args.at.map(|at| at.0),
         keys: args.keys,
         without_pools: args.pool.workers == Some(0),
         purpose: Purpose::Beside,
+        remove,
     };
     let options = ClusterOptions {
         nodes: args.nodes,

@@ -8,8 +8,9 @@ use clap::builder::NonEmptyStringValueParser;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use snakepit_client::{EventFilter, EventQuery, StoredEvent};
 use snakepit_evidence::event::{self, EventJson};
-use snakepit_evidence::filter;
 use snakepit_evidence::source::{Events, LogSource, decode, online};
+use snakepit_evidence::{filter, removal};
+use snakepit_machine::Removal;
 use snakepit_report::format::without_fraction;
 use snakepit_report::{Kind, Notes};
 
@@ -19,7 +20,7 @@ use super::printing::{self, Lines};
 use crate::input::signals::stopped;
 use crate::input::time_ms;
 use crate::output::{columns, print_note, table};
-use crate::shared::user_filter;
+use crate::shared::{removed_history, user_filter};
 use crate::{Context, Error, Result, note};
 
 /// Number of past events to print if no position is given.
@@ -198,6 +199,7 @@ pub(super) async fn tail(context: &Context, args: Tail) -> Result {
     if let Some(path) = &args.cursor {
         cursor::resume(path, &mut query)?;
     }
+    removed_history::note_search(&removal::of_cluster(&client).await, &query);
     let mut next = None;
     let events = online(client.read_events(query.clone()))
         .take_until(Box::pin(stopped()))
@@ -225,14 +227,16 @@ pub(super) async fn replay(context: &Context, selection: EventOptions) -> Result
     let mut events = search(&source, &query)?.peekable();
     let is_empty = Pin::new(&mut events).peek().await.is_none();
     let has_request = !query.filter.request_id.is_empty();
-    print_events(context, Box::pin(events), query).await?;
+    print_events(context, Box::pin(events), query.clone()).await?;
     if is_empty && has_request {
         note!(
             "--request takes a request id; to search for an idempotency key, use --idempotency-key"
         );
     }
-    if let Some(session) = session.filter(|_| is_empty) {
-        explain_missing(&source, session).await?;
+    let removals = removal::of_source(&source).await;
+    match session.filter(|_| is_empty) {
+        Some(session) => explain_missing(&source, session, &removals).await?,
+        None => removed_history::note_search(&removals, &query),
     }
     Ok(())
 }
@@ -259,14 +263,18 @@ fn with_progress(events: Events, silence_max: Duration, notes: Notes) -> Events 
     Box::pin(events.fuse())
 }
 
-/// Say why a session has no events: the filters exclude them all, or the session has never existed.
-async fn explain_missing(source: &LogSource, session: String) -> Result {
+/// Say why a session has no events: the filters exclude them all, or the session was removed or has never existed.
+async fn explain_missing(source: &LogSource, session: String, removals: &[Removal]) -> Result {
     let mut events = source.events(EventQuery::of_session(&session).with_limit(1))?;
     match events.next().await {
-        None => note!("session {session} never existed"),
+        None => match removal::of_missing_session(removals, &session) {
+            Some(reason) => note!("{reason}"),
+            None => note!("session {session} never existed"),
+        },
         Some(event) => {
             event?;
             note!("session {session} has no matching events");
+            removed_history::note_search(removals, &EventQuery::default());
         }
     }
     Ok(())

@@ -10,13 +10,14 @@ use serde_json::json;
 use snakepit_client::EventQuery;
 use snakepit_evidence::export::{Form, Line, decode_whole, write_file, write_raw};
 use snakepit_evidence::source::LogSource;
-use snakepit_evidence::{filter, receipt};
+use snakepit_evidence::{filter, receipt, removal};
 use snakepit_report::format::counted;
 
 use super::events::{EventOptions, search};
 use super::printing;
 use crate::input::files;
 use crate::output::warn;
+use crate::shared::removed_history;
 use crate::{Context, Error, Result, note};
 
 const WHOLE_BATCHES: &str = "exports keep whole events, so some batches include calls that don't match, which \
@@ -47,7 +48,13 @@ pub(crate) struct Args {
 
 pub(super) async fn run(context: &Context, args: Args) -> Result {
     let source = context.events_in(args.selection.dir.as_deref())?;
-    let query = args.selection.query()?;
+    let query = args.selection.clone().query()?;
+    write(context, &source, query.clone(), args).await?;
+    removed_history::note_search(&removal::of_source(&source).await, &query);
+    Ok(())
+}
+
+async fn write(context: &Context, source: &LogSource, query: EventQuery, args: Args) -> Result {
     if let Some(path) = &args.raw {
         let count = write_raw(source.events(query)?, path).await?;
         note!("{count} events were written to {}", path.display());
@@ -56,8 +63,8 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     let form = args.form;
     if let Some(path) = args.out.filter(|path| !files::is_standard(path)) {
         return match query.session.is_empty() {
-            true => to_file(context, &source, query, form, args.values, &path).await,
-            false => to_receipt(context, &source, query, form, &args.checkpoint, &path).await,
+            true => to_file(context, source, query, form, args.values, &path).await,
+            false => to_receipt(context, source, query, form, &args.checkpoint, &path).await,
         };
     }
     if !args.checkpoint.is_empty() {
@@ -77,7 +84,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
         );
     }
     let warning = Arc::new(Once::new());
-    printing::json_lines(search(&source, &query)?, move |stored, lines| {
+    printing::json_lines(search(source, &query)?, move |stored, lines| {
         let mut event = decode_whole(stored)?;
         lines.push(&Line {
             form,

@@ -7,6 +7,7 @@ use serde_json::{Value as Json, json};
 use snakepit_bucket::is_backup;
 use snakepit_evidence::diff::states_to_compare;
 use snakepit_evidence::export::write_state;
+use snakepit_evidence::removal;
 use snakepit_evidence::source::{LogSource, backup_at};
 use snakepit_evidence::state::{Items, Key, PastState, changes, state_at};
 use snakepit_report::format::counted;
@@ -14,6 +15,7 @@ use snakepit_report::format::counted;
 use crate::input::MomentArg;
 use crate::output::changes::{CHANGES, variable_name};
 use crate::output::{Cell, Column, print_note};
+use crate::shared::removed_history;
 use crate::{Context, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
@@ -42,7 +44,9 @@ impl Scope {
             Some(dir) if is_backup(dir) => LogSource::Backup(backup_at(dir, moment.0, print_note)?),
             dir => context.events_in(dir)?,
         };
-        state_at(&source, self.session.as_deref(), moment.0, print_note).await
+        let state = state_at(&source, self.session.as_deref(), moment.0, print_note).await?;
+        removed_history::warn_partial(&removal::of_source(&source).await, &[moment.0]);
+        Ok(state)
     }
 
     async fn at_both(
@@ -56,7 +60,9 @@ impl Scope {
             return Ok([self.at(context, from).await?, self.at(context, to).await?]);
         }
         let source = context.events_in(self.dir.as_deref())?;
-        states_to_compare(&source, [from.0, to.0], print_note).await
+        let states = states_to_compare(&source, [from.0, to.0], print_note).await?;
+        removed_history::warn_partial(&removal::of_source(&source).await, &[from.0, to.0]);
+        Ok(states)
     }
 }
 

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use snakepit_evidence::export;
+use serde_json::json;
 use snakepit_evidence::verify::{
-    NodeLog, read_checkpoint, running_nodes, stopped_nodes, verify_all,
+    NodeLog, read_checkpoint, running_nodes, stopped_nodes, verify_all, verify_rewrite,
 };
+use snakepit_evidence::{export, removal};
 use snakepit_local::python;
 use snakepit_report::Kind;
 
@@ -32,6 +33,10 @@ pub(crate) struct Args {
     /// Start at the last base before this log position or time, and trust that base [default: replay all events]
     #[arg(long, value_name = "POSITION|TIME", conflicts_with = "export")]
     since: Option<MomentArg>,
+    /// Also check that the last removal of history has changed nothing else. OLD is the source of that restore: a backup, or
+    /// stopped nodes; may be repeated. --checkpoint is then one of the old log
+    #[arg(long, value_name = "OLD", conflicts_with_all = ["export", "since"])]
+    rewrite_of: Vec<PathBuf>,
 }
 
 const COLUMNS: &[Column<NodeLog>] = &[
@@ -56,6 +61,9 @@ const COLUMNS: &[Column<NodeLog>] = &[
     }),
 ];
 
+/// Only logs with removed history have this field.
+const REMOVALS: Column<NodeLog> = ("", "removals", |n| Cell::json(json!(n.removals)));
+
 pub(super) async fn run(context: &Context, args: &Args) -> Result {
     if let Some(export) = &args.export {
         return verify_export(context, export, args);
@@ -64,10 +72,16 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         return Err(Error::usage("--key verifies a checkpoint or an export")
             .hint("add --checkpoint FILE, or the file of the export"));
     }
-    let checkpoint = match &args.checkpoint {
+    let mut checkpoint = match &args.checkpoint {
         Some(path) => Some(read_checkpoint(path, &args.key)?),
         None => None,
     };
+    let mut rewrite = None;
+    if !args.rewrite_of.is_empty() {
+        let new = context.events_in(args.dir.first().map(PathBuf::as_path))?;
+        let checked = verify_rewrite(&new, &args.rewrite_of, checkpoint.as_ref(), print_note);
+        (rewrite, checkpoint) = Some(checked.await?).unzip();
+    }
     let mut nodes = match args.dir.is_empty() {
         true => {
             let (client, are_named) = (context.client()?, context.names_endpoints());
@@ -82,7 +96,16 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
             note!("{name}: the replay began at the base of event {base}");
         }
     }
-    context.table(COLUMNS, &nodes)?;
+    let rewritten = nodes.iter().find(|node| !node.removals.is_empty());
+    let columns = [COLUMNS, rewritten.map(|_| REMOVALS).as_slice()].concat();
+    context.table(&columns, &nodes)?;
+    for record in rewritten.iter().flat_map(|node| &node.removals) {
+        note!(
+            "{}; the old root was {}",
+            removal::describe(record),
+            record.old_root
+        );
+    }
     let (newer, readable): (Vec<_>, Vec<_>) =
         nodes.iter().partition(|node| node.needs_newer_verifier);
     let faults = readable.iter().filter_map(|node| node.fault.as_ref());
@@ -104,6 +127,16 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         return Err(Error::silent(FAILED));
     }
     if unreachable.is_empty() {
+        if let Some(record) = rewrite {
+            note!(
+                "the last removal follows the rules, and the other {} events are identical in both logs\nhint: keep a new checkpoint from `snakepit log checkpoint`",
+                record.old_size - record.events
+            );
+        } else if rewritten.is_some() {
+            note!(
+                "hint: only --rewrite-of, with the old log, shows that a removal has changed nothing else"
+            );
+        }
         return Ok(());
     }
     Err(

@@ -155,8 +155,9 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Create(args) => create(context, args).await,
         Verb::Ls(args) => list(context, args).await,
         Verb::Show { id } => {
-            let session = context.client()?.get_session(&id).await;
-            let session = session.map_err(|error| missing_session::explain(error, &id))?;
+            let client = context.client()?;
+            let session = client.get_session(&id).await;
+            let session = missing_session::explain(&client, session, &id).await?;
             context.record(COLUMNS, &session.value)
         }
         Verb::Rm {

@@ -4,6 +4,7 @@ use std::io;
 
 use snakepit_evidence::checkpoint::{Checkpoint, origin};
 use snakepit_evidence::receipt::Statement;
+use snakepit_evidence::removal;
 use snakepit_machine::{ID_BYTES_MAX, Rejection};
 use snakepit_proto::cluster::*;
 use snakepit_storage::StateStore;
@@ -17,7 +18,9 @@ pub(crate) async fn checkpoint(
     scope: Scope,
     request: GetCheckpointRequest,
 ) -> Reply<GetCheckpointResponse> {
-    let (_, head) = read(&scope, request.size, StateStore::log_head).await?;
+    let read_head =
+        |state: &StateStore, size| Ok((state.log_head(size)?, state.removals()?.to_vec()));
+    let (_, (head, removals)) = read(&scope, request.size, read_head).await?;
     let replica = &scope.node.replica;
     let checkpoint = Checkpoint {
         origin: origin(&replica.settings.node.cluster_id),
@@ -40,6 +43,7 @@ pub(crate) async fn checkpoint(
         peaks: hashes_to_bytes(head.peaks),
         chain_hash: head.chain_hash.to_vec().into(),
         statement,
+        removals,
     };
     Ok((0, response))
 }
@@ -54,8 +58,14 @@ async fn statement(
         .context
         .record_access(Kind::Export, &session_id, "a receipt");
     let read = scope.node.replica.read_blocking(move |state| {
-        let statement = Statement::of(state, &tree, &session_id)?;
-        Ok(statement.ok_or_else(|| Rejection::no_session(&session_id))?)
+        if let Some(statement) = Statement::of(state, &tree, &session_id)? {
+            return Ok(statement);
+        }
+        let mut rejection = Rejection::no_session(&session_id);
+        if let Some(message) = removal::of_missing_session(state.removals()?, &session_id) {
+            rejection.message = message;
+        }
+        Err(rejection.into())
     });
     read.await
 }

@@ -3,6 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use snakepit_client::Moment;
+use snakepit_evidence::removal;
 use snakepit_machine::{
     ListItems, ProgramRow, Rejection, RejectionKind, Row, RowsExt as _, VariableRow, incomplete,
 };
@@ -54,9 +56,11 @@ fn export(
     let id = &request.session_id;
     let past = state.session_at(id, position)?;
     let Some(session) = past.rows.session(id)? else {
-        let message = format!(
-            "there was no session {id} at event {position}; hint: find it with `snakepit log replay`"
-        );
+        let problem = match removal::remark_at(state.removals()?, Moment::Position(position)) {
+            Some(remark) => format!("the log has no session {id} at event {position}; {remark}"),
+            None => format!("there was no session {id} at event {position}"),
+        };
+        let message = format!("{problem}; hint: find it with `snakepit log replay`");
         return Err(Rejection::new(RejectionKind::NotFound, message).into());
     };
     if incomplete::import_id(&session).is_some() {

@@ -1,0 +1,218 @@
+//! Restores that remove old history: their checks, their dry run, and what they tell the operator.
+
+use std::path::Path;
+
+use serde_json::{Value as Json, json};
+use snakepit_config::Settings;
+use snakepit_machine::wording::without_hint;
+use snakepit_report::format::{counted, time, without_fraction};
+use snakepit_report::{Notes, Result, failed, tell};
+use snakepit_storage::DataDir;
+use snakepit_storage::removal::Scope;
+use snakepit_storage::restore::{Restored, Rewrite};
+
+use super::some_of;
+
+/// The kinds of values that no removal touches.
+const SURVIVORS: [&str; 8] = [
+    "the whole history of sessions that had not ended before the cut, including overwritten and deleted values",
+    "jobs without a session, and runs of schedules, until their jobs: or schedules: session is deleted",
+    "copies in forks, and in other sessions' variables, jobs, journals and call records",
+    "stored responses of calls without a session that had an idempotency key, with their arguments",
+    "global programs that had not ended before the cut, with their earlier versions",
+    "all versions of pool settings, including env and schedules",
+    "all release bundles",
+    "the names of users, subjects and nodes, and the reasons for pauses and rollouts",
+];
+/// What also survives if only some sessions are removed.
+const OTHER_SESSIONS: &str =
+    "all other sessions, calls without a session, and global programs, even if they have ended";
+
+/// Refuse to put the new log beside files of another one. Nodes would refuse the archive, and delete old segments.
+pub(super) fn check_destinations(settings: &Settings, notes: Notes) -> Result {
+    let own_archive = DataDir::new(&settings.node.data_dir).archive();
+    let places = [
+        ("archive.url", Path::new(&settings.archive.url)),
+        ("audit.archive_dir", &settings.audit.archive_dir),
+        ("node.data_dir", &own_archive),
+    ];
+    for (setting, place) in places {
+        if place.as_os_str().is_empty() {
+            continue;
+        }
+        let shown = place.display();
+        match snakepit_bucket::open(place).and_then(|store| store.list()) {
+            Ok(files) if !files.keys().any(|name| name.ends_with(".segment")) => {}
+            Ok(_) => {
+                return Err(failed!(
+                    "{shown} already has events, which the rewritten log must not be mixed with"
+                )
+                .hint(format!(
+                    "set {setting} to a new, empty place; nothing was restored"
+                )));
+            }
+            Err(error) => tell!(
+                notes,
+                "warning: cannot check that {shown} is empty: {}\nhint: {setting} must not name the old cluster's place",
+                without_hint(&error.to_string())
+            ),
+        }
+    }
+    Ok(())
+}
+
+/// What a restore has removed and kept, for people and for programs.
+pub struct RemovalReport<'a> {
+    scope: &'a Scope,
+    rewrite: &'a Rewrite,
+    is_dry_run: bool,
+}
+
+impl<'a> RemovalReport<'a> {
+    /// `None` unless the restore had a scope.
+    pub fn of(scope: Option<&'a Scope>, restored: &'a Restored, is_dry_run: bool) -> Option<Self> {
+        Some(Self {
+            scope: scope?,
+            rewrite: restored.rewrite.as_ref()?,
+            is_dry_run,
+        })
+    }
+
+    fn survivors(&self) -> impl Iterator<Item = &'static str> {
+        let others = (!self.scope.sessions.is_empty()).then_some(OTHER_SESSIONS);
+        others.into_iter().chain(SURVIVORS)
+    }
+
+    /// The field `removal` of the JSON output.
+    pub fn json(&self) -> Json {
+        json!({
+            "before": time(self.scope.before_ms),
+            "events": self.rewrite.removed.events(),
+            "record": self.rewrite.record,
+            "removed": self.rewrite.removed,
+            "kept": self.rewrite.kept,
+            "survives": Vec::from_iter(self.survivors()),
+        })
+    }
+
+    /// The same as lines of text.
+    pub fn lines(&self) -> Vec<String> {
+        let Rewrite {
+            record,
+            removed,
+            kept,
+        } = self.rewrite;
+        let cut = without_fraction(&time(self.scope.before_ms));
+        let verb = if self.is_dry_run {
+            "would remove"
+        } else {
+            "removed"
+        };
+        let mut lines = vec![match record {
+            None => format!("{verb} no events, because nothing had ended before {cut}"),
+            Some(record) => format!(
+                "{verb} {} of {}, for what had ended before {cut}:",
+                record.events,
+                counted(record.old_size, "event")
+            ),
+        }];
+        let of_sessions = |count| format!("of {}", counted(count, "session"));
+        lines.extend(items(&[
+            (removed.session_events, &of_sessions(removed.sessions)),
+            (removed.call_batches, "with batches of call records"),
+            (removed.call_events, "of calls without a session"),
+            (removed.program_events, "of global programs"),
+            (removed.archive_events, "about archived segments"),
+        ]));
+        let (sessions, calls) = match self.scope.sessions.is_empty() {
+            true => (
+                " that had not ended",
+                "of calls that hold an idempotency key, or had not ended",
+            ),
+            false => ("", "of other calls"),
+        };
+        let old = items(&[
+            (
+                kept.session_events,
+                &(of_sessions(kept.sessions) + sessions),
+            ),
+            (kept.call_events, calls),
+            (kept.program_events, "of global programs"),
+            (
+                kept.cluster_events,
+                "about pools, releases, users, subjects and nodes",
+            ),
+        ]);
+        if !old.is_empty() {
+            lines.push(format!("kept, although from before {cut}:"));
+            lines.extend(old);
+        }
+        if self.scope.sessions.is_empty() && !kept.largest_sessions.is_empty() {
+            let largest = kept.largest_sessions.iter();
+            let largest =
+                largest.map(|it| format!("{:?} ({})", it.session, counted(it.events, "event")));
+            lines.push(format!(
+                "the largest old sessions that still exist: {}",
+                Vec::from_iter(largest).join(", ")
+            ));
+        }
+        lines.push("these always survive:".to_owned());
+        lines.extend(self.survivors().map(|kind| format!("  {kind}")));
+        lines
+    }
+
+    /// Warn about what is left, and about the two mistakes that lose data.
+    pub fn advise(&self, is_backup: bool, notes: Notes) {
+        let kept = &self.rewrite.kept;
+        if !self.scope.sessions.is_empty() && !kept.largest_sessions.is_empty() {
+            let ids = Vec::from_iter(kept.largest_sessions.iter().map(|it| it.session.clone()));
+            tell!(
+                notes,
+                "warning: these ids were used again, and their current sessions keep all events: {}",
+                some_of(&ids)
+            );
+        }
+        if !kept.forks.is_empty() {
+            tell!(
+                notes,
+                "warning: these sessions were forked from removed ones, and keep what they copied: {}",
+                some_of(&kept.forks)
+            );
+        }
+        if kept.late_call_events > 0 {
+            tell!(
+                notes,
+                "warning: calls of removed sessions remain in {} without a session, from after the cut or with a stored response\nhint: a later restore with --remove-before removes them",
+                counted(kept.late_call_events, "event")
+            );
+        }
+        tell!(
+            notes,
+            "warning: removing history does not undo a leak\nhint: rotate all credentials that were ever in the log"
+        );
+        if is_backup {
+            tell!(
+                notes,
+                "warning: the source is a backup, so every write after it is lost without notice, even after a \"final\" backup\nhint: stop the old nodes, and restore from a majority of their data directories instead"
+            );
+        }
+        if self.is_dry_run || self.rewrite.record.is_none() {
+            return;
+        }
+        tell!(
+            notes,
+            "warning: never go back to the old nodes once the new cluster has accepted a write: they lack it, and would still serve new clients\nhint: make sure that nothing restarts them"
+        );
+        tell!(
+            notes,
+            "warning: the source, old backups, the old archive and earlier exports still have the removed events\nhint: back up to a new directory, have `snakepit log verify --rewrite-of SOURCE` checked and a new checkpoint taken, and then delete them; earlier checkpoints don't match the new log"
+        );
+    }
+}
+
+/// A line for each kind that has events.
+fn items(kinds: &[(u64, &str)]) -> Vec<String> {
+    let kinds = kinds.iter().filter(|(count, _)| *count > 0);
+    let lines = kinds.map(|(count, kind)| format!("  {} {kind}", counted(*count, "event")));
+    lines.collect()
+}

@@ -1,0 +1,71 @@
+//! What readers say about a log from which a restore has removed old history.
+
+use std::time::Duration;
+
+use snakepit_client::{Client, Moment};
+use snakepit_machine::Removal;
+use snakepit_report::format::{counted, time, without_fraction};
+
+use crate::source::LogSource;
+
+/// A remark must not hold up its command for long.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The removals of a running cluster, for a remark. There are none if it doesn't respond.
+pub async fn of_cluster(client: &Client) -> Vec<Removal> {
+    let client = client.with_timeout_at_most(STATUS_TIMEOUT);
+    let history = client.status().await.ok().and_then(|status| status.history);
+    history.unwrap_or_default().removals
+}
+
+/// Like [`of_cluster`], for any source.
+pub async fn of_source(source: &LogSource) -> Vec<Removal> {
+    match source {
+        LogSource::Cluster(client) => of_cluster(client).await,
+        LogSource::Node(state, _) => state.removals().unwrap_or_default().to_vec(),
+        LogSource::Backup(backup) => {
+            let history = backup.manifest().history.clone();
+            history.unwrap_or_default().removals
+        }
+    }
+}
+
+/// `history before DATE was removed`, with the latest cut; `None` without removals.
+pub fn remark(removals: &[Removal]) -> Option<String> {
+    let before_ms = removals.iter().map(|removal| removal.before_ms).max()?;
+    Some(format!("history before {} was removed", date(before_ms)))
+}
+
+/// The [`remark`], if a moment is before a cut. The state at that moment is partial, and so is a search from there.
+pub fn remark_at(removals: &[Removal], moment: Moment) -> Option<String> {
+    let is_earlier = |removal: &Removal| match moment {
+        Moment::Now => false,
+        Moment::Position(position) => position < removal.position,
+        Moment::TimeMs(time_ms) => time_ms < removal.before_ms,
+    };
+    remark(removals).filter(|_| removals.iter().any(is_earlier))
+}
+
+/// Why a session has no events, if a removal may be the reason.
+pub fn of_missing_session(removals: &[Removal], id: &str) -> Option<String> {
+    remark(removals).map(|remark| format!("session {id} has no events; {remark}"))
+}
+
+/// One record, in a sentence.
+pub fn describe(removal: &Removal) -> String {
+    let scope = match removal.named_sessions {
+        0 => String::new(),
+        count => format!(" for {}", counted(count, "session id")),
+    };
+    format!(
+        "history before {} was removed{scope} on {}: {} of {}",
+        date(removal.before_ms),
+        date(removal.time_ms),
+        removal.events,
+        counted(removal.old_size, "event"),
+    )
+}
+
+fn date(time_ms: u64) -> String {
+    without_fraction(&time(time_ms))
+}

@@ -1,0 +1,268 @@
+//! The rules for calls and programs, the refusals, and the places that a rewritten log may be backed up to.
+
+use std::io;
+
+use snakepit_machine::evolve::{REQUESTS_KEPT_MIN, REQUESTS_KEPT_MS};
+use snakepit_machine::*;
+use snakepit_storage::StateStore;
+use snakepit_storage::backup::{BackupRun, Events, Folder, Original, Run, Takeover};
+use snakepit_storage::file_store::local;
+use snakepit_storage::removal::Scope;
+
+use super::is_removed;
+use super::life::{apply, archive, create, delete};
+use super::places::Place;
+
+const CUT_MS: u64 = 5_000;
+const TTL_MS: u64 = 3_600_000;
+
+fn accept(state: &StateStore, time_ms: u64, bodies: impl IntoIterator<Item = Body>) {
+    let commands = bodies
+        .into_iter()
+        .zip(state.head().position..)
+        .map(|(body, number)| {
+            let mut command = Command::from_node(1, body);
+            command.origin.request_id = format!("r{number}");
+            command
+        });
+    for outcome in apply(state, time_ms, commands.collect()) {
+        outcome.unwrap();
+    }
+}
+
+/// The start of a call that is logged in no session.
+fn call(call_id: &str, of_session: &str, idempotency_key: &str) -> Body {
+    Body::StartCall(StartCall {
+        of_session: of_session.into(),
+        call_id: call_id.into(),
+        tool: "t".into(),
+        idempotency_key: idempotency_key.into(),
+        ..StartCall::default()
+    })
+}
+
+fn batch(session_id: &str) -> Body {
+    let calls = vec![CallRecord {
+        call_id: "recorded".into(),
+        session_id: session_id.into(),
+        tool: "t".into(),
+        outcome: "ok".into(),
+        started_ms: CUT_MS - 1,
+        ..CallRecord::default()
+    }];
+    Body::RecordCalls(RecordCalls { calls })
+}
+
+fn put_program() -> Body {
+    Body::PutProgram(PutProgram {
+        session_id: String::new(),
+        program_id: "p".into(),
+        value: Value::Null,
+        metadata: Default::default(),
+        expected_version: 0,
+        ttl_ms: TTL_MS,
+    })
+}
+
+fn scope(sessions: &[&str]) -> Option<Scope> {
+    Some(Scope {
+        before_ms: CUT_MS,
+        sessions: sessions.iter().map(|id| (*id).to_owned()).collect(),
+    })
+}
+
+#[tokio::test]
+async fn each_rule_removes_only_what_has_certainly_ended() {
+    let (session_id, program_id) = (String::new(), "p".to_owned());
+    // Whether a policy removes the event, and whether the removal of `gone` does.
+    let before = [
+        (create("gone", TTL_MS, ""), true, true),
+        (create("other", TTL_MS, ""), true, false),
+        (create("live", TTL_MS, ""), false, false),
+        (create("recent", TTL_MS, ""), false, false),
+        (batch("gone"), true, true),
+        (batch("live"), true, false),
+        (delete("gone"), true, true),
+        (delete("other"), true, false),
+        (call("outlives", "gone", ""), true, true),
+        (create("gone", TTL_MS, ""), false, false),
+        (batch("gone"), true, false),
+        (call("of-successor", "gone", ""), false, false),
+        (call("of-live", "live", ""), false, false),
+        (call("plain", "", ""), true, false),
+        (call("keyed", "", "key"), false, false),
+        (call("straddles", "", ""), false, false),
+        (put_program(), true, false),
+        (
+            Body::DeleteProgram(DeleteProgram {
+                session_id,
+                program_id,
+            }),
+            true,
+            false,
+        ),
+        (put_program(), false, false),
+    ];
+    let after = [call("straddles", "", ""), batch("other"), delete("recent")];
+    let old = Place::new_node();
+    old.run(|state| {
+        accept(state, 1_000, before.iter().map(|it| it.0.clone()));
+        accept(state, CUT_MS, after);
+        archive(state, CUT_MS);
+    });
+    for sessions in [&[][..], &["gone"]] {
+        let (new, restored) = old.restore(None, scope(sessions)).unwrap();
+        let removed = Vec::from_iter(new.events().iter().map(is_removed));
+        let expected = before
+            .iter()
+            .map(|it| if sessions.is_empty() { it.1 } else { it.2 });
+        let expected = expected.chain([false, false, false, true, false]);
+        assert_eq!(removed, Vec::from_iter(expected), "{sessions:?}");
+        let kept = restored.rewrite.unwrap().kept;
+        assert_eq!(kept.late_call_events, u64::from(sessions.is_empty()));
+        assert_eq!(
+            kept.largest_sessions.len(),
+            if sessions.is_empty() { 2 } else { 1 }
+        );
+        new.verify(Some(&old)).await.unwrap();
+    }
+    for (sessions, expected) in [
+        (["gone", "live"], "\"live\" still exists"),
+        (["gone", "recent"], "\"recent\" ended at"),
+        (["gone", "typo"], "\"typo\" has no events"),
+    ] {
+        let error = old
+            .restore(None, scope(&sessions))
+            .err()
+            .unwrap()
+            .to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    let mut recent = Scope::of_sessions(Default::default());
+    recent.before_ms += REQUESTS_KEPT_MS;
+    let error = old.restore(None, Some(recent)).err().unwrap().to_string();
+    assert!(error.contains("too recent"), "{error}");
+}
+
+#[test]
+fn a_log_with_nothing_to_remove_keeps_its_hashes() {
+    let old = Place::new_node();
+    old.run(|state| {
+        accept(state, 1_000, [create("live", TTL_MS, "")]);
+        archive(state, 1_000);
+    });
+    let (new, restored) = old.restore(None, scope(&[])).unwrap();
+    assert_eq!(
+        (restored.rewrite.unwrap().record, restored.removals),
+        (None, vec![])
+    );
+    assert!(new.log().starts_with(&old.log()));
+    assert_eq!(new.read().head().machine_version, AUTOMATIC_VERSION_MAX);
+}
+
+#[test]
+fn a_busy_cluster_passes_the_comparison_and_frees_forgotten_keys() {
+    let (old, mut now_ms) = (Place::new_node(), 1_000);
+    old.run(|state| {
+        accept(state, now_ms, [call("forgotten", "", "key")]);
+        // Each round begins an epoch of stored answers, which the removal shifts.
+        for round in 0..3 {
+            let ids = (0..REQUESTS_KEPT_MIN / 2).map(|number| format!("{round}-{number}"));
+            accept(
+                state,
+                now_ms,
+                ids.flat_map(|id| [create(&id, TTL_MS, ""), delete(&id)]),
+            );
+            now_ms += REQUESTS_KEPT_MS + 1;
+        }
+        accept(state, now_ms - 1, [call("stored", "", "key")]);
+    });
+    let scope = Scope {
+        before_ms: now_ms,
+        ..Scope::default()
+    };
+    let events = old.restore(None, Some(scope)).unwrap().0.events();
+    let kept = events.iter().filter(|event| !is_removed(event));
+    let kept = Vec::from_iter(kept.map(|event| event.position));
+    assert_eq!(kept, [3_074, 3_075]);
+}
+
+#[test]
+fn a_source_with_lost_events_is_refused() {
+    let old = Place::new_node();
+    old.run(|state| {
+        accept(state, 1_000, [create("gone", TTL_MS, ""), delete("gone")]);
+        archive(state, 1_000);
+    });
+    std::fs::remove_dir_all(old.path().join("archive")).unwrap();
+    let error = old.restore(None, scope(&[])).err().unwrap().to_string();
+    assert!(
+        error.contains("only be removed from a complete log"),
+        "{error}"
+    );
+}
+
+struct Node(StateStore);
+
+impl Original for Node {
+    fn hash_at(&self, position: u64) -> io::Result<Vec<u8>> {
+        Ok(self.0.chain_hash(position)?.to_vec())
+    }
+
+    fn checkpoint(&self, size: u64) -> io::Result<(Vec<u8>, String)> {
+        Ok((self.0.tree_root(size)?.to_vec(), String::new()))
+    }
+
+    fn events(&self, from: u64, to: u64) -> Events<'_> {
+        Box::new((from..=to).map(|position| self.0.event(position)))
+    }
+
+    fn time(&self, time_ms: u64) -> String {
+        snakepit_report::format::time(time_ms)
+    }
+
+    fn peaks(&self, size: u64) -> io::Result<Vec<[u8; 32]>> {
+        Ok(self.0.log_head(size)?.peaks)
+    }
+}
+
+#[test]
+fn the_two_logs_never_share_a_backup_even_if_they_begin_alike() {
+    let old = Place::new_node();
+    old.run(|state| {
+        accept(
+            state,
+            1_000,
+            [
+                create("live", TTL_MS, ""),
+                create("gone", TTL_MS, ""),
+                delete("gone"),
+            ],
+        )
+    });
+    let new = old.restore(None, scope(&[])).unwrap().0;
+    assert_eq!(new.history().founding(), old.history().founding());
+    for (owner, format_version, stranger) in [(&old, 1, &new), (&new, 2, &old)] {
+        let backup = Place::backup(&owner.log(), &owner.history());
+        let check = |writer: &Place| {
+            let (history, node) = (writer.history(), Node(writer.read()));
+            let folder = &mut Folder::read(&local(backup.path())).unwrap();
+            assert_eq!(folder.latest().unwrap().format_version, format_version);
+            let origin = BackupRun {
+                cluster_id: "c".into(),
+                history: Some(history),
+                ..BackupRun::default()
+            };
+            let run = Run {
+                original: &node,
+                folder,
+                origin,
+                bytes: 0,
+            };
+            run.check_owner(node.0.head().position, Takeover::Forced)
+        };
+        check(owner).unwrap();
+        let error = check(stranger).unwrap_err().to_string();
+        assert!(error.contains("history was removed"), "{error}");
+    }
+}

@@ -1,0 +1,298 @@
+//! Checks a rewritten log against the old one: each event is identical, or was removed exactly as the rules require.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::TryStreamExt as _;
+use snakepit_bucket::{is_backup, open_for_command};
+use snakepit_client::EventQuery;
+use snakepit_machine::{Event, Payload, Removal, VERSIONS};
+use snakepit_proto::hex;
+use snakepit_report::format::counted;
+use snakepit_report::notes::Progress;
+use snakepit_report::{Error, Notes, Result, failed, tell};
+use snakepit_storage::file_store::Opener;
+use snakepit_storage::removal::{CUT_AGE_MIN_MS, Fate, Plan, Scope, removed_event};
+use snakepit_storage::restore::{
+    FirstNode, Purpose, RestoreOptions, RestoreSource, StoppedNodes, restore,
+};
+use snakepit_storage::temporary::SpaceLimit;
+use snakepit_storage::{Replay, StoredEvent};
+use tempfile::TempDir;
+
+use crate::checkpoint::Checkpoint;
+use crate::source::{self, Events, LogSource, for_replay};
+
+/// Check the last removal of `new`. `old` is its source: a backup, or the directories of stopped nodes. `checkpoint` is one
+/// of the old log. Returns the record, and a checkpoint of the checked events, which the new nodes still have to match.
+pub async fn verify_rewrite(
+    new: &LogSource,
+    old: &[PathBuf],
+    checkpoint: Option<&Checkpoint>,
+    notes: Notes,
+) -> Result<(Removal, Checkpoint)> {
+    let head = new.tree_head(0).await?;
+    let Some((record, earlier)) = head.removals.split_last() else {
+        return Err(failed!("the new log has no record of a removal")
+            .hint("pass the rewritten log with --dir, and its source with --rewrite-of"));
+    };
+    let left_out = check_record(new, &head.removals).await?;
+    let (old, copy) = open_old(old, record.old_size).await?;
+    let old_size = old.tree_head(0).await?.size;
+    if let Some(size) = checkpoint
+        .map(|it| it.size)
+        .filter(|it| *it > record.old_size)
+    {
+        return Err(failed!(
+            "the checkpoint covers {size} events, but the rewrite has only the first {}",
+            record.old_size
+        )
+        .hint("the later ones are lost; if the checkpoint is one of the new log, verify it without --rewrite-of"));
+    }
+    let mut logs = Logs {
+        old: &old,
+        new,
+        record,
+        progress: Progress::new(notes),
+    };
+    let (replay, scope) = logs.replay_old(checkpoint, earlier).await?;
+    let plan = logs.plan(scope, &replay).await?;
+    drop(replay);
+    let root = logs.compare(&plan).await?;
+    // A copy ends with the events of its own restore.
+    let lacking = match copy {
+        None => left_out.max(old_size - record.old_size),
+        Some(_) => left_out,
+    };
+    if lacking > 0 {
+        let lacking = counted(lacking, "later event");
+        tell!(
+            notes,
+            "warning: the new log lacks {lacking} of the old one, because it was restored from an earlier point"
+        );
+    }
+    let (origin, size) = (head.origin, record.old_size + 1);
+    Ok((record.clone(), Checkpoint { origin, size, root }))
+}
+
+/// Check that the log itself has the records that its node or manifest names. Returns how many events the restore left out.
+async fn check_record(new: &LogSource, removals: &[Removal]) -> Result<u64> {
+    let record = &removals[removals.len() - 1];
+    if record.before_ms > record.time_ms.saturating_sub(CUT_AGE_MIN_MS) {
+        return Err(failed!("the recorded cut is too close to the removal"));
+    }
+    let position = record.old_size.saturating_add(1);
+    let mut events = new.events(EventQuery::range(position, position))?;
+    let event = events.try_next().await?.as_ref().map(source::decode);
+    drain(events).await?;
+    match event.transpose()?.map(|event| event.payload) {
+        Some(Payload::ClusterRestored(body)) if body.removals == removals => Ok(body.left_out),
+        _ => Err(failed!("event {position} is not the record of the last removal")
+            .hint("if the cluster was since restored to an earlier point, verify a backup from before that")),
+    }
+}
+
+/// The old log, with at least `size` events. Killed nodes have their last ones only as entries of the Raft log, so these are
+/// restored into a temporary directory.
+async fn open_old(paths: &[PathBuf], size: u64) -> Result<(LogSource, Option<TempDir>)> {
+    let mut dirs = Vec::new();
+    let mut longest = 0;
+    for path in paths {
+        match is_backup(path) {
+            true => dirs.push(path.clone()),
+            false => dirs.extend(source::data_dirs(path)?),
+        }
+    }
+    for dir in &dirs {
+        let source = LogSource::open(dir)?;
+        longest = longest.max(source.tree_head(0).await?.size);
+        if longest >= size {
+            return Ok((source, None));
+        }
+    }
+    if !dirs.iter().any(|dir| is_backup(dir)) {
+        let copy = tempfile::tempdir().map_err(Error::failed)?;
+        let dir = copy.path().join("data");
+        let target = dir.clone();
+        longest = source::blocking(move || restore_copy(&dirs, target)).await?;
+        if longest >= size {
+            return Ok((LogSource::open(&dir)?, Some(copy)));
+        }
+    }
+    Err(failed!("the old log has only {longest} events, but the rewritten one had {size}").hint(
+        "pass the same sources as to the restore; a backup lacks the events that were written after it",
+    ))
+}
+
+fn restore_copy(dirs: &[PathBuf], dir: PathBuf) -> std::io::Result<u64> {
+    let opener: Opener = Arc::new(open_for_command);
+    let source = RestoreSource::Nodes(StoppedNodes::open(dirs)?.with_opener(&opener));
+    let space = SpaceLimit::of(dir.parent().unwrap_or(&dir));
+    let node = FirstNode {
+        dir,
+        cluster_id: source.cluster_id().to_owned(),
+        id: 1,
+        address: Default::default(),
+        machine_version: *VERSIONS.end(),
+    };
+    let options = RestoreOptions {
+        purpose: Purpose::Copy,
+        ..RestoreOptions::default()
+    };
+    Ok(restore(&source, &node, options, &mut |_, _| space.check())?.events)
+}
+
+/// Both logs, up to the record.
+struct Logs<'a> {
+    old: &'a LogSource,
+    new: &'a LogSource,
+    record: &'a Removal,
+    progress: Progress,
+}
+
+impl Logs<'_> {
+    fn events(&self, source: &LogSource) -> Result<Events> {
+        source.events(EventQuery::range(1, self.record.old_size + 1))
+    }
+
+    /// Replay the old log, and check it against the record and the checkpoint. The record has no session ids, so they are
+    /// taken from the events that are gone.
+    async fn replay_old(
+        &mut self,
+        checkpoint: Option<&Checkpoint>,
+        earlier: &[Removal],
+    ) -> Result<(Replay, Scope)> {
+        let (record, mut replay, mut sessions) = (self.record, Replay::new(), BTreeSet::new());
+        let mut old = self.events(self.old)?;
+        let mut new = match record.named_sessions {
+            0 => None,
+            _ => Some(self.events(self.new)?),
+        };
+        for position in 1..=record.old_size {
+            let stored = next(&mut old, position).await?;
+            let event = replay
+                .feed(&stored)
+                .map_err(|error| failed!("in the old log, {error}"))?;
+            if checkpoint.is_some_and(|it| it.size == position && it.root != replay.tree_root()) {
+                return Err(failed!(
+                    "the first {position} events of the old log differ from the checkpoint"
+                ));
+            }
+            if matches!(&event.payload, Payload::ClusterRestored(body) if !earlier.starts_with(&body.removals))
+            {
+                return Err(
+                    failed!("the new log does not repeat the removals of the old one")
+                        .hint("pass the source of the last rewrite with --rewrite-of"),
+                );
+            }
+            if let Some(new) = &mut new
+                && next(new, position).await?.bytes == removed_event(&event)
+                && !event.session_id.is_empty()
+                && sessions.len() as u64 <= record.named_sessions
+            {
+                sessions.insert(event.session_id);
+            }
+            self.progress.events("replayed", position, record.old_size);
+        }
+        for events in [old].into_iter().chain(new) {
+            drain(events).await?;
+        }
+        if hex(&replay.tree_root()) != record.old_root {
+            return Err(failed!(
+                "the old log is not the one that was rewritten: its root is not {}",
+                record.old_root
+            )
+            .hint("pass the source of the last rewrite with --rewrite-of"));
+        }
+        if sessions.len() as u64 != record.named_sessions {
+            let named = counted(record.named_sessions, "session id");
+            return Err(failed!(
+                "the record covers {named}, but events of more or fewer were removed"
+            ));
+        }
+        let before_ms = record.before_ms;
+        Ok((
+            replay,
+            Scope {
+                before_ms,
+                sessions,
+            },
+        ))
+    }
+
+    async fn plan(&mut self, scope: Scope, replay: &Replay) -> Result<Plan> {
+        let (mut plan, mut old) = (Plan::new(scope), self.events(self.old)?);
+        for position in 1..=self.record.old_size {
+            let event = decode(&next(&mut old, position).await?)?;
+            plan.observe(&event, replay.rows()).map_err(Error::failed)?;
+            self.progress
+                .events("searched", position, self.record.old_size);
+        }
+        drain(old).await?;
+        Ok(plan)
+    }
+
+    /// Returns the root of the new log's events, including the record.
+    async fn compare(&mut self, plan: &Plan) -> Result<[u8; 32]> {
+        let (record, mut chain, mut removed) = (self.record, Replay::new(), 0);
+        let (mut old, mut new) = (self.events(self.old)?, self.events(self.new)?);
+        let mut extend = |stored| {
+            chain
+                .skip(&stored)
+                .map_err(|error| failed!("in the new log, {error}"))
+        };
+        for position in 1..=record.old_size {
+            let (before, after) = (
+                next(&mut old, position).await?,
+                next(&mut new, position).await?,
+            );
+            let event = decode(&before)?;
+            let must_go = matches!(plan.fate(&event).map_err(Error::failed)?, Fate::Removed(_));
+            let problem = match (after.bytes == before.bytes, must_go) {
+                (true, false) => None,
+                (true, true) => Some("was kept, although the recorded removal covers it"),
+                (false, _) if after.bytes != removed_event(&event) => Some("was altered"),
+                (false, true) => None,
+                (false, false) => Some("was removed, although the rules keep it"),
+            };
+            if let Some(problem) = problem {
+                return Err(failed!(
+                    "event {position} ({}) {problem}",
+                    event.payload.name()
+                ));
+            }
+            removed += u64::from(must_go);
+            extend(after)?;
+            self.progress.events("compared", position, record.old_size);
+        }
+        if (removed, plan.cut()) != (record.events, record.position) {
+            return Err(failed!(
+                "the record has {} removed events and the cut at event {}, but there are {removed}, and it is at {}",
+                record.events,
+                record.position,
+                plan.cut()
+            ));
+        }
+        extend(next(&mut new, record.old_size + 1).await?)?;
+        drain(old).await?;
+        drain(new).await?;
+        Ok(chain.tree_root())
+    }
+}
+
+async fn next(events: &mut Events, position: u64) -> Result<StoredEvent> {
+    let event = events.try_next().await?;
+    let event = event.filter(|event| event.position == position);
+    for_replay(event.ok_or_else(|| failed!("event {position} is missing"))?)
+}
+
+/// Until a stream has ended, it reads ahead on another thread, which keeps a node's directory locked.
+async fn drain(mut events: Events) -> Result {
+    while events.try_next().await?.is_some() {}
+    Ok(())
+}
+
+fn decode(stored: &StoredEvent) -> Result<Event> {
+    crate::log::decode(stored).map_err(Error::failed)
+}

@@ -681,3 +681,24 @@ KINDS = [
     ),
 ]
 SAMPLES = KINDS + VALUES
+
+# These are valid only together, and with the record in the manifest.
+RECORD = {
+    "before_ms": 951_782_400_000,
+    "position": 2,
+    "events": 1,
+    "named_sessions": 0,
+    "old_size": 2,
+    "old_root": DIGEST.hex(),
+    "former_ids": ["ab"],
+    "time_ms": 1_700_000_000_123,
+}
+REMOVED = Sample(
+    "EventRemoved", {"event_removed": pb.EventRemoved()}, "{}", {"session_id": "", "revision": 0}
+)
+REWRITTEN = Sample(
+    "ClusterRestored",
+    {"cluster_restored": pb.ClusterRestored(source="c", position=2, removals=[pb.Removal(**RECORD)])},
+    json.dumps({"source": "c", "position": 2, "left_out": 0, "removals": [RECORD]}),
+    {"session_id": "", "revision": 0},
+)

@@ -6,13 +6,13 @@ import pytest
 
 from snakepit._proto import events_v1_pb2 as pb
 from tests.verify.exports import check, export
-from tests.verify.samples import SAMPLES, VALUES, Sample
+from tests.verify.samples import REMOVED, SAMPLES, VALUES, Sample
 
 
 def test_samples_have_every_kind_of_event() -> None:
     fields = pb.Event.DESCRIPTOR.oneofs_by_name["payload"].fields
     assert {field.message_type and field.message_type.name for field in fields} == {
-        sample.event for sample in SAMPLES
+        sample.event for sample in (*SAMPLES, REMOVED)
     }
     kinds = pb.Value.DESCRIPTOR.oneofs_by_name["kind"].fields
     value_kinds = {sample.payload["variable_set"].value.WhichOneof("kind") for sample in VALUES}

@@ -9,6 +9,7 @@ import re
 import sys
 from base64 import b64encode
 from collections.abc import Sequence
+from dataclasses import asdict
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn, TextIO
 
@@ -17,6 +18,7 @@ from ._change import show_time
 from ._export import Verified, verify
 from ._fault import Fault, Newer, Unusable
 from ._line import jobs_for
+from ._removals import Removal
 from ._timeline import describe
 
 VERIFIED: Final = 0
@@ -186,7 +188,12 @@ def _report(verified: Verified) -> dict[str, object]:
         "compared": [{"what": item.label, "size": item.checkpoint.size} for item in verified.compared],
         "signed_by": verified.signed_by,
         "signed_to": verified.signed_to,
+        **_removals_report(manifest.removals),
     }
+
+
+def _removals_report(removals: Sequence[Removal]) -> dict[str, object]:
+    return {"removals": [asdict(removal) for removal in removals]} if removals else {}
 
 
 def _lines(verified: Verified) -> list[tuple[str, str]]:
@@ -198,6 +205,7 @@ def _lines(verified: Verified) -> list[tuple[str, str]]:
         ("positions", f"{manifest.first} to {manifest.last}"),
         ("root", b64encode(manifest.root).decode()),
     ]
+    lines += [("removed", removal.describe()) for removal in manifest.removals]
     if verified.compared:
         compared = [f"{item.label} of size {item.checkpoint.size}" for item in verified.compared]
         lines.append(("compared", ", ".join(compared)))
@@ -230,6 +238,7 @@ def _receipt_report(receipt: _receipt.Receipt) -> dict[str, object]:
         "omits": _receipt.OMITS,
         "compared": [{"what": item.label, "size": item.checkpoint.size} for item in receipt.compared],
         "signed_by": receipt.signed_by,
+        **_removals_report(statement.removals),
     }
 
 
@@ -242,6 +251,9 @@ def _receipt_lines(receipt: _receipt.Receipt) -> list[tuple[str, str]]:
         ("events", f"{statement.events}, complete up to {end}"),
         ("omits", _receipt.OMITS),
     ]
+    lines += [("removed", removal.describe()) for removal in statement.removals]
+    if statement.removals:
+        lines.append(("note", "an earlier session with this id may be among the removed events"))
     lines += [("release", digest) for digest in statement.releases]
     lines += [("code", f"{code}, which is not a known release") for code in receipt.other_code]
     for item in receipt.compared:

@@ -210,7 +210,7 @@ _CAUSES: Final = (
 
 # Fields that events have got since their first release. They appear only if they differ from their defaults.
 _ADDED: Final = {
-    "ClusterRestored": ("line", "rank", "incarnation", "is_copy"),
+    "ClusterRestored": ("line", "rank", "incarnation", "is_copy", "removals"),
     "ListChanged": ("dropped",),
     "CallEnded": ("code", "tool_version"),
     "JobSubmitted": ("journal",),

@@ -16,6 +16,7 @@ from ._key import Key, signer
 from ._line import Batch, read_all
 from ._manifest import Manifest
 from ._note import Checkpoint
+from ._removals import Coverage
 from ._tree import Tree
 
 LINE_BYTES_MAX: Final = 512 * 1024 * 1024
@@ -82,6 +83,7 @@ def verify(
         position, problem = reader.unknown
         checked = _checked_so_far(manifest, signed_to)
         raise Newer(f"{problem}, so a newer release wrote it; {checked}", position)
+    reader.coverage.finish(manifest.last)
     return Verified(manifest, tuple(expected), ", ".join(sorted(signers)) or None, signed_to)
 
 
@@ -134,6 +136,7 @@ class _Reader:
         self._jobs = jobs
         self._tree = Tree(manifest.first - 1, manifest.frontier)
         self._hash = manifest.previous_hash
+        self.coverage = Coverage(manifest.removals)
         # Checkpoints that were not compared yet, by size.
         self._expected: dict[int, list[ExpectedCheckpoint]] = {}
         for item in expected:
@@ -200,8 +203,12 @@ class _Reader:
 
     def _add_all(self, position: int, batch: Batch) -> int:
         """Check the events from `position` on. Returns the position after the last one."""
-        for data, shown_hash, unknown in batch.events:
+        for data, shown_hash, unknown, is_removed, removals in batch.events:
             self._add(position, data, shown_hash)
+            if is_removed:
+                self.coverage.add_removed(position)
+            if removals:
+                self.coverage.add_records(position, removals)
             if unknown:
                 # A newer release would name a newer format, so only a signature can vouch for this field.
                 if position > self._signed_to:

@@ -35,6 +35,9 @@ class Event(NamedTuple):
     data: bytes
     shown_hash: str
     unknown: str = ""
+    is_removed: bool = False
+    # The records in a `ClusterRestored`.
+    removals: Json = None
 
 
 class Batch(NamedTuple):
@@ -75,7 +78,8 @@ def _read(line: bytes, position: int, form: Form) -> Event:
     expected = {**form.show(event, fields), hash_name: shown_hash, bytes_name: encoded}
     if expected != fields:
         raise Fault(difference(expected, fields))
-    return Event(data, shown_hash)
+    removals = cast("dict[str, Json]", event["change"]).get("removals")
+    return Event(data, shown_hash, "", event["event"] == "EventRemoved", removals)
 
 
 def readable_event(data: bytes, with_values: bool, *, for_display: bool = False) -> dict[str, object]:

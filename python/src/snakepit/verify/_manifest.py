@@ -6,9 +6,10 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
+from . import _removals
 from ._documents import Json, NotJson, format_json, from_hash, has_surrogate, parse
 from ._fault import Fault, Newer
-from ._forms import FORMATS, FORMATS_WITH_VALUES, FORMS, is_newer
+from ._forms import FORMATS, FORMATS_WITH_REMOVALS, FORMATS_WITH_VALUES, FORMS, is_newer
 from ._note import ORIGIN, SIZE_MAX
 
 FIELDS: Final = (
@@ -46,6 +47,7 @@ class Manifest:
     sha256: bytes
     checkpoint: str | None
     with_values: bool
+    removals: tuple[_removals.Removal, ...] = ()
 
 
 def read(data: bytes) -> Manifest:
@@ -71,7 +73,7 @@ def read(data: bytes) -> Manifest:
                 f"{format_json(fields['form'])}, so nothing was checked"
             )
         return _validate(fields)
-    optional = {"checkpoint"}
+    optional = {"checkpoint", "removals"} if fields["format"] in FORMATS_WITH_REMOVALS else {"checkpoint"}
     if fields["format"] in FORMATS_WITH_VALUES and fields.get("values") is True:
         optional.add("values")
     for name in fields:
@@ -95,6 +97,7 @@ def _validate(fields: dict[str, Json]) -> Manifest:
         raise Fault(f"the manifest's range is {first} to {last}")
     if _number(fields, "count") != last - first + 1:
         raise Fault(f"the manifest counts {format_json(fields['count'])} events from {first} to {last}")
+    has_removals = "removals" in fields and fields["format"] in FORMATS_WITH_REMOVALS
     frontier = fields["frontier"]
     if not isinstance(frontier, list) or len(frontier) != (first - 1).bit_count():
         raise Fault(f"the manifest's frontier is not that of {first - 1} events")
@@ -112,6 +115,7 @@ def _validate(fields: dict[str, Json]) -> Manifest:
         sha256=_hash(fields["sha256"], "sha256"),
         checkpoint=checkpoint if isinstance(checkpoint, str) else None,
         with_values="values" in fields,
+        removals=_removals.read(fields["removals"], "the manifest") if has_removals else (),
     )
     if first == 1 and any(manifest.previous_hash):
         raise Fault("the manifest's previous_hash is not zero, although there is no event before event 1")

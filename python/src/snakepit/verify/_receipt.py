@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO, Final
 
-from . import _note, _tree, _wire
+from . import _note, _removals, _tree, _wire
 from ._documents import Json, NotJson, difference, format_json, from_base64, from_hash, has_surrogate
 from ._export import LINE_BYTES_MAX, ExpectedCheckpoint
 from ._fault import Fault, Newer
@@ -15,6 +15,8 @@ from ._key import Key, signer
 from ._line import parse_line, readable_event
 
 FORMAT: Final = "snakepit-receipt/1"
+# The statement of a rewritten log also has its removals, which older verifiers must not overlook.
+FORMAT_WITH_REMOVALS: Final = "snakepit-receipt/2"
 OMITS: Final = "events that sessions share, such as batches of calls, and the settings of pools"
 _HEADER_FIELDS: Final = {"format", "omits", "statement", "checkpoint", "consistency"}
 _START: Final = re.compile(rb'\{\s*"format":\s*"snakepit-receipt/')
@@ -36,6 +38,7 @@ class Statement:
     position: int
     revision: int
     releases: tuple[str, ...]
+    removals: tuple[_removals.Removal, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,11 +69,11 @@ def verify(
     `on_event` gets the events as they are read, so don't show them until this function has returned.
     """
     header = _object(file.readline(LINE_BYTES_MAX), "the header")
-    if header.get("format") != FORMAT:
+    if header.get("format") not in (FORMAT, FORMAT_WITH_REMOVALS):
         raise Newer(f"the receipt has the format {format_json(header.get('format'))}, so nothing was checked")
     if header.keys() != _HEADER_FIELDS or header["omits"] != OMITS or has_surrogate(header):
         raise Fault("the header is not that of a receipt")
-    statement, note = _statement(_text(header, "statement"))
+    statement, note = _statement(_text(header, "statement"), _text(header, "format"))
     signed_by = signer(keys, note, "the receipt's statement") if keys else None
     if note.signatures or header["checkpoint"] != "":
         own = _checkpoint(_text(header, "checkpoint"), "the receipt's checkpoint", keys).checkpoint
@@ -83,13 +86,13 @@ def verify(
     return Receipt(statement, compared, signed_by, tuple(sorted(other_code)))
 
 
-def _statement(note: str) -> tuple[Statement, _note.Note]:
+def _statement(note: str, format_name: str) -> tuple[Statement, _note.Note]:
     label = "the receipt's statement"
     text, mark, signature_lines = note.partition("\n\n")
     signed = _note.Note((text + mark[:1]).encode(), _note.signatures(signature_lines, label) if mark else ())
     name, _, line = signed.text.partition(b"\n")
-    if name != FORMAT.encode():
-        raise Fault(f"{label} does not begin with {FORMAT}")
+    if name != format_name.encode():
+        raise Fault(f"{label} does not begin with {format_name}")
     fields = _object(line, label)
     statement = Statement(
         origin=_text(fields, "origin"),
@@ -101,6 +104,7 @@ def _statement(note: str) -> tuple[Statement, _note.Note]:
         position=_number(fields, "position"),
         revision=_number(fields, "revision"),
         releases=tuple(digest.hex() for digest in _hashes(fields, "releases")),
+        removals=() if format_name == FORMAT else _removals.read(fields.get("removals"), label),
     )
     return statement, signed
 

@@ -1,0 +1,88 @@
+"""The records of restores that have removed old events, and whether they account for an export's gaps."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from typing import Final
+
+from ._change import show_time
+from ._documents import Json, format_json, from_hash
+from ._fault import Fault
+
+_NO_RECORD: Final = "removing events without a record is tampering: keep this export, and ask the operator"
+
+
+@dataclass(frozen=True, slots=True)
+class Removal:
+    """One rewrite of the log. See `Removal` in events.proto."""
+
+    before_ms: int
+    position: int
+    events: int
+    named_sessions: int
+    old_size: int
+    time_ms: int
+    old_root: str
+
+    def describe(self) -> str:
+        """What was removed, and which log it was removed from."""
+        scope = f" of {self.named_sessions} named session(s)" if self.named_sessions else ""
+        return (
+            f"{self.events} events{scope} from before {show_time(self.before_ms)}, on "
+            f"{show_time(self.time_ms)}; the old log had {self.old_size} events and the root {self.old_root}"
+        )
+
+
+_NUMBERS: Final = tuple(field.name for field in fields(Removal) if field.name != "old_root")
+
+
+def read(records: Json, label: str) -> tuple[Removal, ...]:
+    """Read the JSON of one or more records. Raises Fault."""
+    if not isinstance(records, list) or not records:
+        raise Fault(f"the removals of {label} are {format_json(records)}, which is not a list of records")
+    return tuple(_read_one(record, label) for record in records)
+
+
+def _read_one(record: Json, label: str) -> Removal:
+    known = record if isinstance(record, dict) else {}
+    numbers = {
+        name: int(value)
+        for name in _NUMBERS
+        if isinstance(value := known.get(name), bytes) and value.isdigit() and len(value) <= 20
+    }
+    root = from_hash(known.get("old_root"))
+    if root is None or len(numbers) < len(_NUMBERS):
+        raise Fault(f"{label} has {format_json(record)}, which is not the record of a removal")
+    return Removal(**numbers, old_root=root.hex())
+
+
+class Coverage:
+    """Checks that the manifest's records account for all removed events, and agree with those in the log."""
+
+    def __init__(self, claimed: tuple[Removal, ...]) -> None:
+        self._claimed = claimed
+        self._events_max = sum(removal.events for removal in claimed)
+        self._position_max = max((removal.old_size for removal in claimed), default=0)
+        self._count = 0
+        # The last removed event so far that no logged record accounts for; 0 if there is none.
+        self._unrecorded = 0
+
+    def add_removed(self, position: int) -> None:
+        """Count an `EventRemoved`. Raises Fault."""
+        self._count += 1
+        self._unrecorded = position
+        if self._count > self._events_max or position > self._position_max:
+            raise Fault("it was removed, but no record of a removal covers it", _NO_RECORD, position)
+
+    def add_records(self, position: int, records: Json) -> None:
+        """Take the removals of a `ClusterRestored`. Raises Fault."""
+        logged = read(records, "the event")
+        if logged != self._claimed[: len(logged)]:
+            raise Fault("it records a removal that the manifest doesn't have", position=position)
+        if logged == self._claimed:
+            self._unrecorded = 0
+
+    def finish(self, last: int) -> None:
+        """Only an export that ends before the rewrite has to rely on its manifest. Raises Fault."""
+        if self._unrecorded and last > self._position_max:
+            raise Fault("it was removed, but the log has no record of that", _NO_RECORD, self._unrecorded)

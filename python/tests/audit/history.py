@@ -20,7 +20,8 @@ SESSIONS = ("shop", "shop-2", "wallet")
 # These need a restore, an outage, a deploy, several nodes, or hours. The unit tests of
 # node/evidence/src/filter.rs search a recorded event of every kind.
 RARE_KINDS = {
-    *("ClusterRestored", "OutageEnded", "NodePut", "NodeRemoved", "WorkerBound", "WorkerUnbound"),
+    *("ClusterRestored", "EventRemoved", "OutageEnded", "NodePut", "NodeRemoved"),
+    *("WorkerBound", "WorkerUnbound"),
     *("ReleaseStaged", "ReleasePartPut", "RolloutEnded", "ToolsRegistered", "CallKeyHeld"),
     *("SessionTouched", "SessionTtlSet", "SessionExtended"),
     *("ProgramExpired", "ProgramExtended", "ProgramRenewed"),

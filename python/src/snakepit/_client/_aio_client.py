@@ -260,8 +260,8 @@ class AsyncClient:
         """Run a tool as a background job. Returns once a quorum of nodes has stored the job on disk.
 
         A submitted job survives crashes of the client, the worker and the node. `JobOptions` controls whether
-        an interrupted attempt is retried. The job's arguments and result are kept in the event log
-        permanently.
+        an interrupted attempt is retried. The job's arguments and result are kept in the event log,
+        even after its session ends.
 
         If you omit `options`, you can pass any option except `principal` as a keyword:
         ``submit("train", delay_s=60, x=1)``. If the tool has a parameter with the same name as such an
@@ -463,6 +463,9 @@ class AsyncClient:
         node without gaps or duplicates. It raises Refused if a restore has replaced the last event that it
         saw. To continue an earlier reader with the same check, pass `start=event.position + 1` and
         `previous_hash=event.hash`.
+
+        Events that an administrator has removed have the kind `EventRemoved`. If your filters would hide
+        some, the logger `snakepit.log` warns.
         """
         filters = {
             "variable": variable,

@@ -103,6 +103,8 @@ class AsyncResumableStream(Generic[T]):
         if self._closed.is_set():
             await stream.aclose()
         self._state.stream_opened(await stream.index())
+        if isinstance(self._state, LogState):
+            await self._sender.run(self._state.warn_of_removals())
 
     async def _wait_to_reopen(self, error: SnakepitError | None) -> None:
         """Back off before reopening the stream. Raises the error if it isn't retryable."""

@@ -104,6 +104,8 @@ class ResumableStream(Generic[T]):
         if self._closed.is_set():
             stream.close()
         self._state.stream_opened(stream.index())
+        if isinstance(self._state, LogState):
+            self._sender.run(self._state.warn_of_removals())
 
     def _wait_to_reopen(self, error: SnakepitError | None) -> None:
         """Back off before reopening the stream. Raises the error if it isn't retryable."""

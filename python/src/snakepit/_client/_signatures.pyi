@@ -311,8 +311,8 @@ class ClientSubmit(Method):
         """Run a tool as a background job. Returns once a quorum of nodes has stored the job on disk.
 
         A submitted job survives crashes of the client, the worker and the node. `JobOptions` controls whether
-        an interrupted attempt is retried. The job's arguments and result are kept in the event log
-        permanently.
+        an interrupted attempt is retried. The job's arguments and result are kept in the event log,
+        even after its session ends.
 
         If you omit `options`, you can pass any option except `principal` as a keyword:
         ``submit("train", delay_s=60, x=1)``. If the tool has a parameter with the same name as such an
@@ -945,8 +945,8 @@ class AsyncClientSubmit(Method):
         """Run a tool as a background job. Returns once a quorum of nodes has stored the job on disk.
 
         A submitted job survives crashes of the client, the worker and the node. `JobOptions` controls whether
-        an interrupted attempt is retried. The job's arguments and result are kept in the event log
-        permanently.
+        an interrupted attempt is retried. The job's arguments and result are kept in the event log,
+        even after its session ends.
 
         If you omit `options`, you can pass any option except `principal` as a keyword:
         ``submit("train", delay_s=60, x=1)``. If the tool has a parameter with the same name as such an

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -12,7 +13,7 @@ from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
 
-from snakepit._client._scope import Call
+from snakepit._client._scope import Call, Steps
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import events_v1_pb2 as events
 from snakepit._stored_paths import keep_stored_path
@@ -137,6 +138,7 @@ class LogState:
         self._attempt = 0
         self._failing_since: float | None = None
         self._opened_at: float | None = None
+        self._has_checked_removals = False
 
     @property
     def position(self) -> int:
@@ -181,6 +183,30 @@ class LogState:
     def stream_opened(self, index: int) -> None:  # noqa: ARG002
         """Called when a node accepts the request."""
         self._opened_at = time.monotonic()
+
+    def warn_of_removals(self) -> Steps[None]:
+        """Warn once if the filters hide removed events, so that the result doesn't pass for complete."""
+        query = self._query
+        hides_kind = bool(query.events) and "EventRemoved" not in query.events
+        if self._has_checked_removals or not (query.session or hides_kind or any(query.filters.values())):
+            return
+        self._has_checked_removals = True
+        try:
+            status = yield Call(_methods.STATUS, cluster.StatusRequest(), lambda response: response)
+        except SnakepitError:
+            # The open stream reports its own failures.
+            return
+        cuts_ms = [
+            removal.before_ms
+            for removal in status.history.removals
+            if query.start <= removal.position and filter_ms(query.since) < removal.before_ms
+        ]
+        if cuts_ms:
+            # This is no `warnings.warn`, which ends programs that treat warnings as errors.
+            logging.getLogger("snakepit.log").warning(
+                "history before %s was removed, so this search of the log may be incomplete",
+                f"{datetime.fromtimestamp(max(cuts_ms) / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}",
+            )
 
     def missing_items(self, message: cluster.StoredEvent) -> None:
         """Events are always complete; see `WatchState`."""

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::num::NonZeroU64;
 
+use axum::Json;
 use futures_util::stream::{self, StreamExt as _};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize, Serializer};
@@ -11,7 +12,7 @@ use snakepit_evidence::{filter, resume};
 use snakepit_proto::cluster::{EventFilter, ReadEventsRequest, StoredEvent};
 use snakepit_proto::{events, hex};
 
-use super::{Caller, Event, Events, Limit, Paged, Problem, Result, Time, page, parse_id};
+use super::{Caller, Event, Events, Limit, Problem, Result, Time, parse_id};
 use crate::failure::{Failure, invalid_data, unavailable};
 use crate::services::Scope;
 use crate::services::audit::read_events;
@@ -127,7 +128,22 @@ with_filter!(ListQuery {
     page: Option<NonZeroU64>,
 });
 
-pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<LogEvent> {
+/// One page of results.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct LogEventPage {
+    items: Vec<LogEvent>,
+    /// Pass this as `page` to get the next page; null on the last page. Earlier pages can be short or empty.
+    next_page: Option<String>,
+    /// Only present if an administrator has removed history. A search before this time may be incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    removed_before: Option<Time>,
+}
+
+pub(super) async fn list(
+    caller: Caller,
+    mut query: ListQuery,
+    (): (),
+) -> Result<Json<LogEventPage>> {
     let (since_ms, until_ms) = (
         Time::parse_ms(query.since.take())?,
         Time::parse_ms(query.until.take())?,
@@ -150,22 +166,32 @@ pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<
     let read = |scope: Scope, request| async move {
         // Require a leader. `read_events` would answer without one, and a page that lacks recent events would look like
         // the end of the log.
-        scope.node.replica.barrier(&scope.context).await?;
-        read_events(scope, request).await
+        let replica = &scope.node.replica;
+        replica.barrier(&scope.context).await?;
+        let cut = replica.read_blocking(|state| {
+            let removals = state.history()?.into_iter().flat_map(|it| &it.removals);
+            Ok(removals.map(|removal| removal.before_ms).max())
+        });
+        let cut_ms = cut.await?;
+        let (index, events) = read_events(scope, request).await?;
+        Ok((index, (cut_ms, events)))
     };
-    let mut event_stream = caller.read(request.clone(), read).await?;
-    let (mut page_events, mut bytes) = (Vec::new(), 0);
+    let (cut_ms, mut event_stream) = caller.read(request.clone(), read).await?;
+    let (mut items, mut next_page, mut bytes) = (Vec::new(), None, 0);
     while let Some(next) = event_stream.next().await.transpose()? {
-        if next.event.is_empty()
-            || page_events.len() == usize::from(query.limit.0)
-            || bytes >= PAGE_BYTES
+        if next.event.is_empty() || items.len() == usize::from(query.limit.0) || bytes >= PAGE_BYTES
         {
-            return page(page_events, next.position.to_string());
+            next_page = Some(next.position.to_string());
+            break;
         }
         bytes += next.event.len();
-        page_events.push(LogEvent::from_stored(next, &request));
+        items.push(LogEvent::from_stored(next, &request)?);
     }
-    page(page_events, String::new())
+    Ok(Json(LogEventPage {
+        items,
+        next_page,
+        removed_before: cut_ms.and_then(Time::from_ms),
+    }))
 }
 
 with_filter!(FollowQuery {

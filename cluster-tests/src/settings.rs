@@ -63,6 +63,7 @@ impl Spec {
     #[must_use]
     pub fn set(mut self, path: &str, value: impl ToString) -> Self {
         let (section, key) = path.split_once('.').expect("section.key");
+        self.set.retain(|old| (&*old.0, &*old.1) != (section, key));
         self.set
             .push((section.into(), key.into(), value.to_string()));
         self

@@ -22,6 +22,8 @@ pub struct Machines {
     /// What it calls the id of a node is the number of the machine.
     pub cluster: Cluster,
     clients: BTreeMap<Machine, Client>,
+    /// How far all clocks are ahead, including that of the operator's commands.
+    ahead_s: i64,
 }
 
 impl Machines {
@@ -29,6 +31,16 @@ impl Machines {
         Self {
             cluster: Cluster::prepare(spec.encrypted()),
             clients: BTreeMap::new(),
+            ahead_s: 0,
+        }
+    }
+
+    /// Let time pass while no node runs.
+    pub fn advance_clocks(&mut self, seconds: i64) {
+        self.ahead_s += seconds;
+        for machine in self.cluster.ids() {
+            let faults = self.cluster.node_ref(machine).faults();
+            faults.clock_ahead_s(self.ahead_s);
         }
     }
 
@@ -127,6 +139,9 @@ impl Machines {
         // It must not find a login or a local cluster of the person who runs the test.
         let home = &self.cluster.node_ref(1).dir;
         command.env_clear().env("HOME", home);
+        if self.ahead_s > 0 {
+            self.cluster.node_ref(1).faults().load_into(&mut command);
+        }
         command.args(["-o", "json"]);
         if !words.contains(&"--timeout") {
             command.args(["--timeout", &patience()]);

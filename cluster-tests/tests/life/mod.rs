@@ -1,5 +1,5 @@
 //! The random life of a cluster. Clients write and submit jobs all the time, while an operator archives, backs up,
-//! erases, changes the members and restores, and while machines fail. After each step, what has reported success must be
+//! erases, changes the members, restores and removes history, and while machines fail. After each step, what has reported success must be
 //! true, and what has failed must have changed nothing.
 //!
 //! `SNAKEPIT_ROUNDS` is the number of steps. A life ends at its first violation. To find others, choose among the

@@ -4,6 +4,7 @@ mod backups;
 mod data;
 mod jobs;
 mod members;
+mod removal;
 mod restores;
 mod troubles;
 
@@ -92,6 +93,7 @@ steps! {
     restore_manifest: 2 if life.backups.len() > 1 => life.restore(Source::EarlierManifest),
     restore_majority: 2 if true => life.restore(Source::Majority),
     restore_minority: 2 if life.members.len() > 1 => life.restore(Source::Minority),
+    remove_history: 3 if true => life.remove_history(),
     restore_without_key_folder: 1 if !life.backups.is_empty() => life.restore_without_key_folder(),
     old_nodes_return: 8 if life.has_old_nodes() => life.old_nodes_return(),
 }

@@ -53,14 +53,28 @@ struct Plan {
 impl Life {
     pub async fn restore(&mut self, source: Source) {
         let directories = self.disaster().await;
+        self.restore_after(directories, source, &[]).await;
+    }
+
+    /// Restore the stopped cluster. With the options of a `removal`, this doesn't go back in time.
+    pub(super) async fn restore_after(
+        &mut self,
+        directories: BTreeMap<Machine, (Model, bool)>,
+        source: Source,
+        removal: &[&str],
+    ) {
         let members = Vec::from_iter(directories.keys().copied());
         let mut plan = match source {
             Source::Backup | Source::EarlierManifest => self.plan_with_backup(source),
             Source::Majority | Source::Minority => self.plan_with_directories(source, directories),
         };
         let has_moments = source != Source::EarlierManifest && !plan.end.moments.is_empty();
-        let goes_back = has_moments && self.chance(0.5);
-        if goes_back {
+        let goes_back = has_moments && removal.is_empty() && self.chance(0.5);
+        if !removal.is_empty() {
+            plan.words.extend(removal.iter().map(|word| (*word).into()));
+            // Their states are partial now.
+            plan.moment.moments.clear();
+        } else if goes_back {
             let recent = plan.end.moments.iter().rev().take(STEPS_BACK);
             plan.moment = self.pick(&Vec::from_iter(recent)).as_ref().clone();
             plan.words
@@ -123,7 +137,7 @@ impl Life {
     }
 
     /// Kill all nodes while the clients write. Returns what the directory of each member has, and whether it is behind.
-    async fn disaster(&mut self) -> BTreeMap<Machine, (Model, bool)> {
+    pub(super) async fn disaster(&mut self) -> BTreeMap<Machine, (Model, bool)> {
         let mut directories = BTreeMap::new();
         for machine in self.members.keys() {
             let directory = match self.troubles.get(machine) {

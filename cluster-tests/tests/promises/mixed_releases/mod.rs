@@ -5,6 +5,7 @@
 
 mod consensus;
 mod external_workers;
+mod removal;
 mod searches;
 mod workflows;
 

@@ -125,7 +125,7 @@ def test_live_work_needs_no_old_events(tmp_path: Path) -> None:
             with pytest.raises(grpc.RpcError, match=r"(?s)UNAVAILABLE.*only in the archive"):
                 send(cluster, method, request)
         deployer.ask("log", "checkpoint")
-        wait_until(lambda: {"open_jobs", "subjects"} <= cluster.status()[0]["pinned_bytes"].keys())
+        wait_until(lambda: all(cluster.status()[0]["pinned_bytes"][it] for it in ("open_jobs", "subjects")))
 
         variables = {each.name: each for each in console_view(cluster).variables}
         assert (variables["short"].value_json, variables["long"].length) == ("[1]", len(ITEMS))

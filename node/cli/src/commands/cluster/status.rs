@@ -69,7 +69,7 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     ("", "disk_used_bytes", |n| {
         json(n, |s| json!(s.disk_used_bytes))
     }),
-    ("", "pinned_bytes", |n| json(n, |s| json!(s.pinned_bytes))),
+    ("", "pinned_bytes", |n| json(n, pinned_bytes)),
     ("", "limits", |n| {
         cell(n, |s| {
             let limits = s.limits.iter().map(|limit| {
@@ -280,6 +280,16 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         return Err(Error::unavailable(problem));
     }
     Ok(())
+}
+
+/// Programs get every holder, even if it has pinned nothing.
+fn pinned_bytes(status: &StatusResponse) -> Json {
+    let mut all =
+        json!({"open_jobs": 0, "failed_jobs": 0, "cancelled_jobs": 0, "subjects": 0, "other": 0});
+    for (holder, bytes) in &status.pinned_bytes {
+        all[holder] = json!(bytes);
+    }
+    all
 }
 
 /// Say how old the last backup is, if there is one.

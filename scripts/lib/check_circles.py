@@ -23,7 +23,7 @@ LAYERS = {
         messages request peers listen telemetry system quota failure tasks locks
     """,
     "storage": """
-        restore backup base memory loss state_store log_store fold job_changes traits snapshot segment
+        restore removal backup base memory loss state_store log_store fold job_changes traits snapshot segment
         replay head codec lineage identity tree records file_store wal rocks temporary priority
         sha256 sync error
     """,

@@ -6,8 +6,6 @@ use snakepit_client::{Client, Moment};
 use snakepit_machine::Removal;
 use snakepit_report::format::{counted, time, without_fraction};
 
-use crate::source::LogSource;
-
 /// A remark must not hold up its command for long.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -16,18 +14,6 @@ pub async fn of_cluster(client: &Client) -> Vec<Removal> {
     let client = client.with_timeout_at_most(STATUS_TIMEOUT);
     let history = client.status().await.ok().and_then(|status| status.history);
     history.unwrap_or_default().removals
-}
-
-/// Like [`of_cluster`], for any source.
-pub async fn of_source(source: &LogSource) -> Vec<Removal> {
-    match source {
-        LogSource::Cluster(client) => of_cluster(client).await,
-        LogSource::Node(state, _) => state.removals().unwrap_or_default().to_vec(),
-        LogSource::Backup(backup) => {
-            let history = backup.manifest().history.clone();
-            history.unwrap_or_default().removals
-        }
-    }
 }
 
 /// `history before DATE was removed`, with the latest cut; `None` without removals.

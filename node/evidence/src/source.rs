@@ -10,7 +10,7 @@ use snakepit_client::{
     Client, ClientError, EventQuery, EventStream, GetCheckpointResponse, Moment, SessionQuery,
     StoredEvent,
 };
-use snakepit_machine::Event;
+use snakepit_machine::{Event, Removal};
 use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::{Backup, DataDir, Identity, StateStore};
 use tokio::task::JoinHandle;
@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use crate::checkpoint::origin;
 use crate::log::EventLog;
 use crate::resume::replaced_message;
-use crate::selection;
+use crate::{removal, selection};
 
 /// Events in the order of their positions.
 pub type Events = Pin<Box<dyn Stream<Item = Result<StoredEvent>> + Send>>;
@@ -41,6 +41,18 @@ impl LogSource {
         }
         let dir = data_dirs(dir)?.swap_remove(0);
         Ok(Self::Node(open(&dir)?, dir))
+    }
+
+    /// Its removals of old history, for a remark. There are none if they cannot be read.
+    pub async fn removals(&self) -> Vec<Removal> {
+        match self {
+            Self::Cluster(client) => removal::of_cluster(client).await,
+            Self::Node(state, _) => state.removals().unwrap_or_default().to_vec(),
+            Self::Backup(backup) => {
+                let history = backup.manifest().history.clone();
+                history.unwrap_or_default().removals
+            }
+        }
     }
 
     /// The events that a query selects.

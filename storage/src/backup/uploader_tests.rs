@@ -173,6 +173,7 @@ impl Node {
             line: line.into(),
             rank,
             is_copy: id == "copy",
+            removals: Vec::new(),
         });
         self
     }

@@ -35,7 +35,6 @@ use crate::codec::base::Header;
 use crate::error::{damaged, invalid_input, rows_error};
 use crate::identity::{DataLock, Identity, now_ms};
 pub use crate::lineage::restores_before;
-use crate::lineage::{History, utc};
 use crate::log_store::LogStore;
 use crate::records::{EntryPayload, NodeAddress};
 use crate::removal::Scope;
@@ -192,14 +191,18 @@ fn attempt(
         None => source.position(),
     };
     let earlier = source.history()?.unwrap_or_default().removals;
-    check_cuts(&earlier, last)?;
+    rewrite::check_cuts(&earlier, last)?;
     let identity = Identity::begin_restore(&node.dir, node.id, &node.cluster_id)?;
     let state = StateStore::open(&node.dir)?;
     on_step(reason.map_or(Step::Opened, Step::Damaged), &state)?;
     let mut replay = |state: &StateStore, on_step: OnStep<'_>| {
         let (mut restored, base, later) =
             replay(source, node, options, (last, damage), state, on_step)?;
-        restored.removals = known_removals(&earlier, state)?;
+        restored.removals = match &base {
+            _ if !earlier.is_empty() => earlier.clone(),
+            Some(base) => base.history.removals.clone(),
+            None => rewrite::removals_in(state)?,
+        };
         Ok((restored, base, later))
     };
     let (mut restored, mut base, mut later) = match &options.remove {
@@ -322,28 +325,6 @@ fn replay(
         restored.shortened_logs = nodes.shortened_logs();
     }
     Ok((restored, base, later))
-}
-
-/// Refuse a moment before a cut. Its state would lack the sessions that were removed later.
-fn check_cuts(removals: &[Removal], last: u64) -> io::Result<()> {
-    match removals.iter().max_by_key(|removal| removal.position) {
-        Some(removal) if last < removal.position => Err(invalid_input(format_args!(
-            "history before {} was removed, so the state at event {last} is incomplete; hint: restore to event {} or \
-             later, or use a backup from before the removal",
-            utc(removal.before_ms),
-            removal.position
-        ))),
-        _ => Ok(()),
-    }
-}
-
-/// The removals that the source names, or else those in its events. Earlier releases omit them from manifests.
-fn known_removals(named: &[Removal], state: &StateStore) -> io::Result<Vec<Removal>> {
-    if !named.is_empty() || state.dropped() > 0 {
-        return Ok(named.to_vec());
-    }
-    let history = History::of(state.head().position, |position| state.event(position))?;
-    Ok(history.unwrap_or_default().removals)
 }
 
 fn check_version(node: &FirstNode, needed: u32, cluster: &str) -> io::Result<()> {

@@ -12,7 +12,7 @@ use super::{BATCH_EVENTS, OnStep, RestoreSource, Step, comparison};
 use crate::codec::StoredEvent;
 use crate::error::{damaged, invalid_input, rows_error};
 use crate::identity::{DataDir, make_dir, now_ms};
-use crate::lineage::utc;
+use crate::lineage::{History, utc};
 use crate::removal::{CUT_AGE_MIN_MS, Fate, Kind, Plan, Scope, removed_event};
 use crate::replay::decode;
 use crate::state_store::StateStore;
@@ -108,6 +108,25 @@ pub(super) fn check(source: &RestoreSource, scope: &Scope) -> io::Result<()> {
         ))),
         _ => source.history().map(drop).map_err(needs_all_events),
     }
+}
+
+/// Refuse a moment before a cut. Its state would lack the sessions that were removed later.
+pub(super) fn check_cuts(removals: &[Removal], last: u64) -> io::Result<()> {
+    match removals.iter().max_by_key(|removal| removal.position) {
+        Some(removal) if last < removal.position => Err(invalid_input(format_args!(
+            "history before {} was removed, so the state at event {last} is incomplete; hint: restore to event {} or \
+             later, or use a backup from before the removal",
+            utc(removal.before_ms),
+            removal.position
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The removals in a state that has all its events. Earlier releases omit them from the manifests that they write.
+pub(super) fn removals_in(state: &StateStore) -> io::Result<Vec<Removal>> {
+    let history = History::of(state.head().position, |position| state.event(position))?;
+    Ok(history.unwrap_or_default().removals)
 }
 
 /// Explain an error about lost events, which an ordinary restore may get past.

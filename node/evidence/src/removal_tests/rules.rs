@@ -1,17 +1,22 @@
 //! The rules for calls and programs, the refusals, and the places that a rewritten log may be backed up to.
 
 use std::io;
+use std::sync::mpsc::sync_channel;
 
 use snakepit_machine::evolve::{REQUESTS_KEPT_MIN, REQUESTS_KEPT_MS};
 use snakepit_machine::*;
-use snakepit_storage::StateStore;
 use snakepit_storage::backup::{BackupRun, Events, Folder, Original, Run, Takeover};
+use snakepit_storage::codec::payload;
 use snakepit_storage::file_store::local;
 use snakepit_storage::removal::Scope;
+use snakepit_storage::{EntryId, LogEntry, LogStorage as _, LogStore, StateStore};
 
 use super::is_removed;
 use super::life::{apply, archive, create, delete};
 use super::places::Place;
+use crate::checkpoint::Checkpoint;
+use crate::source::LogSource;
+use crate::verify::verify_rewrite;
 
 const CUT_MS: u64 = 5_000;
 const TTL_MS: u64 = 3_600_000;
@@ -265,4 +270,55 @@ fn the_two_logs_never_share_a_backup_even_if_they_begin_alike() {
         let error = check(stranger).unwrap_err().to_string();
         assert!(error.contains("history was removed"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_rewrite_of_a_killed_node_is_checked_against_its_raft_log_and_its_checkpoint() {
+    let old = Place::new_node();
+    old.run(|state| accept(state, 1_000, [create("gone", TTL_MS, "")]));
+    let proposal = Proposal {
+        time_ms: 1_000,
+        version: 1,
+        limits: Limits::default(),
+        commands: vec![Command::from_node(1, delete("gone"))],
+    };
+    let entries = [1, 2].map(|index| LogEntry {
+        id: EntryId { term: 1, index },
+        payload: payload::encode(&proposal).unwrap().into(),
+    });
+    let (log, (done, flushed)) = (LogStore::open(old.path()).unwrap(), sync_channel(1));
+    let on_flush = Box::new(move |result| done.send(result).unwrap());
+    log.append(entries.into(), on_flush).unwrap();
+    flushed.recv().unwrap().unwrap();
+    drop(log);
+
+    let (_, root) = old.read().tree_head();
+    let new = old.restore(None, scope(&["gone"])).unwrap().0;
+    let source = LogSource::open(new.path()).unwrap();
+    for (size, root, expected) in [
+        (1, root, ""),
+        (3, root, "the checkpoint covers 3 events"),
+        (1, [0; 32], "differ from the checkpoint"),
+    ] {
+        let origin = String::new();
+        let (checkpoint, old) = (Checkpoint { origin, size, root }, [old.path().to_owned()]);
+        match verify_rewrite(&source, &old, Some(&checkpoint), |_| {}).await {
+            Ok((record, _)) => assert_eq!((record.events, expected), (2, "")),
+            Err(error) => assert!(
+                !expected.is_empty() && error.message.contains(expected),
+                "{error}"
+            ),
+        }
+    }
+}
+
+#[test]
+fn a_restore_repeats_a_record_that_the_manifest_of_an_earlier_release_lacks() {
+    let old = Place::new_node();
+    old.run(|state| accept(state, 1_000, [create("gone", TTL_MS, ""), delete("gone")]));
+    let new = old.restore(None, scope(&[])).unwrap().0;
+    let mut history = new.history();
+    let removals = std::mem::take(&mut history.removals);
+    let restored = Place::backup(&new.log(), &history).restore(None, None);
+    assert_eq!(restored.unwrap().0.read().removals().unwrap(), removals);
 }

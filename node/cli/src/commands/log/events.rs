@@ -233,7 +233,7 @@ pub(super) async fn replay(context: &Context, selection: EventOptions) -> Result
             "--request takes a request id; to search for an idempotency key, use --idempotency-key"
         );
     }
-    let removals = removal::of_source(&source).await;
+    let removals = source.removals().await;
     match session.filter(|_| is_empty) {
         Some(session) => explain_missing(&source, session, &removals).await?,
         None => removed_history::note_search(&removals, &query),

@@ -10,7 +10,7 @@ use serde_json::json;
 use snakepit_client::EventQuery;
 use snakepit_evidence::export::{Form, Line, decode_whole, write_file, write_raw};
 use snakepit_evidence::source::LogSource;
-use snakepit_evidence::{filter, receipt, removal};
+use snakepit_evidence::{filter, receipt};
 use snakepit_report::format::counted;
 
 use super::events::{EventOptions, search};
@@ -50,7 +50,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     let source = context.events_in(args.selection.dir.as_deref())?;
     let query = args.selection.clone().query()?;
     write(context, &source, query.clone(), args).await?;
-    removed_history::note_search(&removal::of_source(&source).await, &query);
+    removed_history::note_search(&source.removals().await, &query);
     Ok(())
 }
 

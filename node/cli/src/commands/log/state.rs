@@ -7,7 +7,6 @@ use serde_json::{Value as Json, json};
 use snakepit_bucket::is_backup;
 use snakepit_evidence::diff::states_to_compare;
 use snakepit_evidence::export::write_state;
-use snakepit_evidence::removal;
 use snakepit_evidence::source::{LogSource, backup_at};
 use snakepit_evidence::state::{Items, Key, PastState, changes, state_at};
 use snakepit_report::format::counted;
@@ -45,7 +44,7 @@ impl Scope {
             dir => context.events_in(dir)?,
         };
         let state = state_at(&source, self.session.as_deref(), moment.0, print_note).await?;
-        removed_history::warn_partial(&removal::of_source(&source).await, &[moment.0]);
+        removed_history::warn_partial(&source.removals().await, &[moment.0]);
         Ok(state)
     }
 
@@ -61,7 +60,7 @@ impl Scope {
         }
         let source = context.events_in(self.dir.as_deref())?;
         let states = states_to_compare(&source, [from.0, to.0], print_note).await?;
-        removed_history::warn_partial(&removal::of_source(&source).await, &[from.0, to.0]);
+        removed_history::warn_partial(&source.removals().await, &[from.0, to.0]);
         Ok(states)
     }
 }

@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde_json::{Value as Json, json};
 use snakepit_client::{CallAnswer, Client, EventQuery, Moment, bytes_to_json};
 use snakepit_evidence::journal::{Journal, journal};
+use snakepit_evidence::removal;
 use snakepit_evidence::source::decoded;
 use snakepit_machine::SEALED_PREFIX;
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
@@ -210,8 +211,18 @@ async fn read(client: &Client, call_id: &str) -> Result<Recorded> {
     let mut attempts = JOURNAL_ATTEMPTS;
     loop {
         attempts -= 1;
-        match decode(call_id, journal(client, call_id).await?) {
+        let journal = journal(client, call_id).await?;
+        let is_unknown = journal.call.call_id.is_empty();
+        match decode(call_id, journal) {
             Err(error) if error.kind == Kind::Failed && attempts > 0 => sleep(JOURNAL_DELAY).await,
+            Err(error) if is_unknown => {
+                return Err(match removal::remark(&removal::of_cluster(client).await) {
+                    Some(remark) => {
+                        error.append_hint(&format!("it may also be too old, because {remark}"))
+                    }
+                    None => error,
+                });
+            }
             recorded => return recorded,
         }
     }

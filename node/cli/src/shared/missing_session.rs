@@ -15,9 +15,11 @@ pub(crate) async fn explain<T>(
     match result {
         Err(error) if error.missing() == Some(MissingObject::Session) => {
             let remark = removal::remark(&removal::of_cluster(client).await);
-            let limit = remark.map_or(String::new(), |remark| format!(", but {remark}"));
+            let when = remark.map_or("if it was deleted".to_owned(), |remark| {
+                format!("{remark}; if it was deleted later")
+            });
             Err(Error::from(error).hint(format!(
-                "if it was deleted, `snakepit log replay -s {id}` still shows its history, and `snakepit job show NAME@{id}` its jobs{limit}"
+                "{when}, `snakepit log replay -s {id}` still shows its history, and `snakepit job show NAME@{id}` its jobs"
             )))
         }
         result => Ok(result?),

@@ -7,6 +7,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::future::try_join_all;
 use snakepit_client::{Client, ClientError, HistoryEntry, VariableView};
 use snakepit_evidence::journal::{Journal, arguments_text};
+use snakepit_evidence::removal;
 use snakepit_report::format::cut;
 
 use super::reads::Versions;
@@ -41,10 +42,15 @@ pub(crate) async fn page(request: Request) -> Result {
         .above(Text::link("Cluster", "/".into()) + " / " + session_link(session) + " / Variable");
     let variable = values::variable(&request.client, (session, name), 0, VALUE_CHARS).await?;
     let Some(variable) = variable.filter(|variable| !variable.value_json.is_empty()) else {
+        let remark = removal::remark(&removal::of_cluster(&request.client).await);
+        let limit = remark.map_or(String::new(), |remark| {
+            format!(" Its session may be gone from there, because {remark}.")
+        });
         let note = Text::plain(
             "This variable no longer exists, was never created, or has had its values erased. ",
         ) + Text::link("The log", all_events)
-            + " has its earlier versions, if there are any.";
+            + " has its earlier versions, if there are any."
+            + Text::plain(limit);
         let page = page.live(live).part("facts", "", [Block::Note(note)]);
         return Ok(page.part("chart", "", []).part("versions", "", []));
     };

@@ -5,19 +5,22 @@ use std::process::Command;
 
 use serde_json::{Value as Json, json};
 use snakepit_cluster_tests::command::{fail, output_of, run, snakepit, succeed, text};
-use snakepit_cluster_tests::{Cluster, Spec};
+use snakepit_cluster_tests::{Cluster, Spec, programs};
 
 use super::{Release, file_in};
 
 /// What the previous verifier says about an export and about a receipt.
 fn verdicts(cluster: &Cluster, folder: &Path, key: &str) -> [Json; 2] {
     let python = file_in("SNAKEPIT_PREVIOUS_PYTHON").expect("SNAKEPIT_PREVIOUS_PYTHON is set");
+    // It runs without its package, so today's Python can lend it `cryptography`.
+    let find = "import snakepit.verify as it; print(it.__path__[0], end='')";
+    let (verifier, _) = output_of(Command::new(python).args(["-c", find]));
     [&[][..], &["--session", "kept"]].map(|filter| {
         let folder = tempfile::tempdir_in(folder).unwrap();
         let file = folder.path().join("events.jsonl");
         cluster.succeed(&[&["log", "export", "--out", text(&file)], filter].concat());
-        let mut verify = Command::new(&python);
-        verify.args(["-m", "snakepit.verify", text(&file), "--key", key, "--json"]);
+        let mut verify = Command::new(programs::python());
+        verify.args([&verifier, text(&file), "--key", key, "--json"]);
         serde_json::from_slice(&run(verify).0.stdout).unwrap()
     })
 }

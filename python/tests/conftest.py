@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, settings
 import snakepit_bridge_pb2_grpc as service
 from snakepit import LocalCluster
 from snakepit._local import _ports
+from tests.removal.sites import Site
 from tests.support.fake_bridge import FakeBridge
 from tests.support.fake_node import FakeNode, Link
 from tests.support.mcp_node import snakepit
@@ -52,6 +53,12 @@ def reserve_port() -> Iterator[Callable[[], int]]:
     """Gives ports for other processes, which no other test gets meanwhile. Each can be the base of a node."""
     with contextlib.ExitStack() as reservations:
         yield lambda: _ports.reserve_base(1, reservations)
+
+
+@pytest.fixture
+def site(tmp_path: Path, reserve_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    with contextlib.closing(Site(tmp_path, reserve_port, monkeypatch)) as site:
+        yield site
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""The SQL guide's read model, in a real Postgres, through crashes, failovers and restores."""
+"""The SQL guide's read model, in a real Postgres, through crashes, failovers, restores and a removal."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from snakepit import connect
 from tests.audit.commands import Cli
 from tests.manual.examples import Block, examples_of
 from tests.mcp.clients import packages
+from tests.support.clock import Clock
 from tests.support.mcp_node import snakepit
 from tests.support.postgres import Postgres
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import RealNode, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
-from tests.transport.test_histories import RealNode
 
 pytestmark = needs_nodes
 
@@ -47,7 +47,11 @@ def nodes(tmp_path: Path, reserve_port: Callable[[], int]) -> Iterator[list[Real
 
 @examples_of("docs/guides/sql.md", "Keep a read model in Postgres")
 def test_the_table_follows_the_log(
-    nodes: list[RealNode], postgres: Postgres, tmp_path: Path, examples: list[Block]
+    nodes: list[RealNode],
+    postgres: Postgres,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    examples: list[Block],
 ) -> None:
     [program] = examples
     first, endpoints = nodes[0], ",".join(node.address for node in nodes)
@@ -128,6 +132,20 @@ def test_the_table_follows_the_log(
         write("order-1", f"later {number}")
     with running() as shows:
         shows({"order-1": "later 4", "order-2": "new"})
+
+        # The table loses the rows of a removed session too.
+        removed = "SELECT count(*) FROM order_changes WHERE session = 'order-3'"
+        assert postgres.query(removed) == "2\n"
+        first.kill()
+        old, clock = shutil.move(first.data, tmp_path / "before-removal"), Clock(tmp_path)
+        clock.advance(3600)
+        for name, value in clock.environment.items():
+            monkeypatch.setenv(name, value)
+        snakepit("restore", str(old), "--remove-session", "order-3", "--config", str(first.settings))
+        first.start()
+        write("order-1", "after a removal")
+        shows({"order-1": "after a removal", "order-2": "new"})
+        assert postgres.query(removed) == "0\n"
 
 
 def is_serving(node: RealNode) -> bool:

@@ -18,9 +18,8 @@ import pytest
 from snakepit import connect, errors
 from tests.audit.commands import Cli, put_all
 from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import local_cluster, needs_nodes
+from tests.support.real_nodes import RealNode, local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
-from tests.transport.test_histories import RealNode
 
 pytestmark = needs_nodes
 

@@ -24,6 +24,7 @@ import pytest
 from snakepit import LocalCluster, errors
 from snakepit._local import _ports
 from tests.manual.examples import Block, examples_of
+from tests.removal.sites import OUTAGE_S, Site
 from tests.support.real_nodes import local_cluster, metric, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
 
@@ -222,6 +223,37 @@ def test_dropped_events_are_read_from_the_bucket(server: Server) -> None:
         wait_until(lambda: cluster.status()[0]["dropped_position"] >= position)
         assert run("var", "blame", "x", "-s", "old", cluster=cluster)[0] == blamed
         run("log", "verify", cluster=cluster)
+
+
+def test_history_is_removed_from_one_prefix_into_another(server: Server, site: Site) -> None:
+    old, new = (f"s3://{BUCKET}/{prefix}?{server.parameters}" for prefix in ("before", "after"))
+    site.set(**KEYS, SNAKEPIT_ARCHIVE__URL=old, SNAKEPIT_ARCHIVE__INTERVAL_S="1")
+    # The server rejects clocks that are 15 minutes off.
+    site.clock.advance(-OUTAGE_S)
+    site.found("old")
+    with site.connect() as client:
+        for name in ("policy", "incident", "kept"):
+            client.create_session(name)["x"] = f"value of {name}"
+        for name in ("policy", "incident"):
+            client.session(name).delete_session()
+    site.json("backup", old)
+    site.stop()
+    same = ["--config", site.prepare("same").settings]
+    assert "archive.url" in site.text("restore", old, "--remove-before", "10m", *same, code=1)
+
+    site.set(SNAKEPIT_ARCHIVE__URL=new)
+    site.restore("new", old, "--remove-session", "incident")
+    site.json("backup", new)
+    site.stop()
+    site.json("log", "verify", "--dir", new, "--rewrite-of", old)
+    assert re.findall(r"value of (\w+)", site.text("log", "replay", "--dir", new, "-o", "json")) == [
+        "policy",
+        "kept",
+    ]
+
+    site.unset("SNAKEPIT_ARCHIVE__URL")
+    site.restore("newer", new, "--remove-before", "10m")
+    assert re.findall(r"value of (\w+)", site.text("log", "replay", "-o", "json")) == ["kept"]
 
 
 def test_writes_continue_with_a_wrong_key_and_a_frozen_server(server: Server, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""A wall clock for a cluster, with which tests skip the wait for cron's next minute."""
+"""A wall clock for a cluster, with which tests skip long waits, such as that for cron's next minute."""
 
 from __future__ import annotations
 
@@ -32,15 +32,19 @@ class Clock:
             "SNAKEPIT_SYNCED": os.devnull,
         }
 
+    def advance(self, seconds: int) -> None:
+        """Move the clock. Going back is only safe before a cluster is created."""
+        self._ahead_s += seconds
+        with self._fields.open("r+b") as fields:
+            fields.write(struct.pack("=q", 1000 * self._ahead_s))
+
     def skip_to_next_minute(self, cluster: LocalCluster) -> None:
         """The cluster takes the jump for the end of an outage."""
         remaining_s = 60 - int(time.time() + self._ahead_s) % 60
         if remaining_s <= _OUTAGE_S:
             time.sleep(remaining_s)
             return
-        self._ahead_s += remaining_s
-        with self._fields.open("r+b") as fields:
-            fields.write(struct.pack("=q", 1000 * self._ahead_s))
+        self.advance(remaining_s)
         # A single node trusts its clock only after a real outage.
         if len(pids := cluster.pids) == 1:
             os.kill(pids[0], signal.SIGSTOP)

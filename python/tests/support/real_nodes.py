@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import http.client
 import os
+import subprocess
 from collections import ChainMap
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -50,6 +52,30 @@ def local_cluster(
     timeouts = QUICK_ELECTIONS if quick_elections else SLOW_ELECTIONS
     settings = ChainMap({} if environment is None else environment, timeouts)
     return LocalCluster(nodes, environment=settings, **options)
+
+
+class RealNode:
+    """A node of the cluster `team`, whose ports begin at `base`."""
+
+    def __init__(self, folder: Path, number: int, base: int) -> None:
+        folder.mkdir()
+        self.address = f"127.0.0.1:{base}"
+        self.data, self.settings = folder / "data", folder / "node.toml"
+        self.settings.write_text(
+            f'[node]\nid = {number}\ncluster_id = "team"\ninsecure = true\ndata_dir = "{self.data}"\n'
+            f'[listen]\nclient = "{self.address}"\npeer = "127.0.0.1:{base + 100}"\n'
+            f'http = "127.0.0.1:{base + 200}"\n'
+        )
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        command = [os.environ["SNAKEPIT_BIN"], "node", "--config", self.settings]
+        self._process = subprocess.Popen(command, env=os.environ | QUICK_ELECTIONS)
+
+    def kill(self) -> None:
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
 
 
 def metric(cluster: LocalCluster, name: str, label: str = "") -> float:

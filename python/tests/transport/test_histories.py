@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -22,7 +20,7 @@ from snakepit._transport._methods import HISTORY
 from tests.support import surfaces
 from tests.support.fake_node import FakeNode
 from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import QUICK_ELECTIONS, needs_nodes
+from tests.support.real_nodes import RealNode, needs_nodes
 from tests.support.waiting import WAIT_S, eventually
 
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
@@ -141,30 +139,6 @@ def test_the_next_attempt_tells_what_an_error_has_named(client: Any, node: FakeN
             REQUESTS[kind](client)
     REQUESTS[kind](client)
     assert sent(node) == [None, "ab.3"]
-
-
-class RealNode:
-    """A node of the cluster `team`, whose ports begin at `base`."""
-
-    def __init__(self, folder: Path, number: int, base: int) -> None:
-        folder.mkdir()
-        self.address = f"127.0.0.1:{base}"
-        self.data, self.settings = folder / "data", folder / "node.toml"
-        self.settings.write_text(
-            f'[node]\nid = {number}\ncluster_id = "team"\ninsecure = true\ndata_dir = "{self.data}"\n'
-            f'[listen]\nclient = "{self.address}"\npeer = "127.0.0.1:{base + 100}"\n'
-            f'http = "127.0.0.1:{base + 200}"\n'
-        )
-        self._process: subprocess.Popen[bytes] | None = None
-
-    def start(self) -> None:
-        command = [os.environ["SNAKEPIT_BIN"], "node", "--config", self.settings]
-        self._process = subprocess.Popen(command, env=os.environ | QUICK_ELECTIONS)
-
-    def kill(self) -> None:
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
 
 
 @pytest.fixture

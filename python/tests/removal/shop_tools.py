@@ -1,0 +1,36 @@
+"""A shop whose workflows finish, wait, fail, and have children in other sessions."""
+
+from snakepit import Session, Transaction, connect, step, tool, workflow
+
+YEAR_S = 365 * 86400
+
+
+@step(retries=0)
+def charge(session: Session) -> int:
+    if session.get("declined", False):
+        raise ConnectionError("the card was declined")
+    return session.add("charges")
+
+
+@workflow
+def order(session: Session, waits: bool = False) -> list:
+    charges = charge(session)
+    return [charges, session.wait_for("go", timeout_s=YEAR_S) if waits else None]
+
+
+@workflow
+def parent(session: Session, child_session: str) -> list:
+    result = connect().submit("order", child_session, job_name="child").result()
+    session["has_child"] = True
+    return [result, session.wait_for("go", timeout_s=YEAR_S)]
+
+
+@tool
+def count(session: Transaction) -> int:
+    session["n"] = session.get("n", 0) + 1
+    return session["n"]
+
+
+@tool
+def echo(value: str = "") -> str:
+    return value

@@ -98,6 +98,7 @@ nav:
       - Auditing: docs/operations/evidence.md
       - Query the log with SQL: docs/guides/sql.md
       - Erasing personal data: docs/operations/sealed.md
+      - Remove old history: docs/operations/remove-history.md
   - Reference:
       - CLI and configuration:
           - Commands: docs/reference/cli.md

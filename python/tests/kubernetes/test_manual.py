@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -17,10 +19,14 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.manual.examples import Block, examples_of
+from tests.manual.examples import Block, examples_of, read
 from tests.manual.manual import commands
+from tests.manual.test_remove_history import POLICY
 from tests.support import podman as engine
+from tests.support.clock import Clock
 from tests.support.machines import ROOT
+from tests.support.mcp_node import snakepit
+from tests.support.real_nodes import local_cluster
 from tests.support.waiting import eventually
 
 SCRIPT = ROOT / "scripts/kubernetes"
@@ -269,3 +275,35 @@ def test_life_on_kubernetes(
     assert operator.run(f"{client} snakepit var get n -s kept") == "7\n"
     advice = ("cluster replace 2", "correct the addresses")
     assert not [line for line in rejoin_log.splitlines() if any(text in line for text in advice)]
+
+
+@pytest.mark.timeout(2400)
+@examples_of("docs/operations/remove-history.md", "On Kubernetes")
+def test_removing_history(
+    operator: Operator, wheels: list[Path], tmp_path: Path, examples: list[Block]
+) -> None:
+    [image, create, *_, wait, restore] = read("docs/operations/remote.md", "Kubernetes")
+    load_image(operator, image, wheels)
+    operator.type(create)
+    # The pods' clocks can't be set, so their old history comes from a backup.
+    clock = Clock(tmp_path)
+    clock.advance(-100 * 86400)
+    with local_cluster(environment=clock.environment) as cluster, cluster.connect() as client:
+        for name in ("policy", "incident", "kept"):
+            client.create_session(name)["x"] = f"value of {name}"
+        for name in ("policy", "incident"):
+            client.session(name).delete_session()
+        snakepit("backup", str(operator.folder / "backup"), "--endpoints", cluster.endpoints[0])
+    for block in (wait, restore):
+        operator.type(block)
+    operator.nodes()
+
+    for option, left in [("--remove-session incident", ["policy", "kept"]), (POLICY, ["kept"])]:
+        for block in examples:
+            operator.type(dataclasses.replace(block, text=block.text.replace(POLICY, option)))
+        assert not any(node["jobs_paused"] for node in operator.nodes().values())
+        log = operator.run(f"kubectl exec snakepit-2 -- snakepit log replay -o json {KEY}")
+        assert re.findall(r"value of (\w+)", log) == left
+        operator.run(
+            "for n in 1 2 3; do kubectl exec snakepit-$n -- sh -c 'rm -r /var/lib/snakepit/old*'; done"
+        )

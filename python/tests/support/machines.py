@@ -60,6 +60,11 @@ exec bash -euo pipefail -c "$1"
 _PROGRAMS = {
     "sudo": 'exec "$@"\n',
     "scp": 'cp "$1" "$MACHINE/../${2%%:*}/home/${2#*:}"\n',
+    "ssh": r"""
+export MACHINE=$MACHINE/../$1
+shift
+exec unshare --mount bash -ec 'mount --bind "$MACHINE/var/lib/snakepit" /var/lib/snakepit; exec "$@"' ssh "$@"
+""",
     # Runs the command of the unit, whose user must be able to read its files.
     "systemctl": r"""
 unit=$ROOT/packaging/snakepit.service

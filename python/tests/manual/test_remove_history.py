@@ -1,0 +1,106 @@
+"""Follows the procedures of remove-history.md. kubernetes/test_manual.py follows the one for Kubernetes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.manual.examples import Block, examples_of, read
+from tests.manual.manual import Reader
+from tests.manual.test_remote import PAGE as DEPLOYMENT
+from tests.manual.test_remote import SERVERS, THREE_SERVERS, write_settings
+from tests.support.clock import Clock
+from tests.support.machines import Machine, Network
+from tests.support.real_nodes import needs_nodes
+
+pytestmark = needs_nodes
+
+PAGE = "docs/operations/remove-history.md"
+POLICY = "--remove-before 90d"
+OPTIONS = pytest.mark.parametrize("option", [POLICY, "--remove-session shop"], ids=["policy", "incident"])
+SHOP = (
+    "snakepit session create shop --ttl 365d; "
+    "snakepit var set api_key leaked -s shop; snakepit var set n 7 -s shop"
+)
+
+
+@pytest.fixture
+def network(tmp_path: Path) -> Iterator[Network]:
+    network = Network(tmp_path)
+    yield network
+    network.close()
+
+
+@pytest.fixture
+def long_ago(tmp_path: Path) -> dict[str, str]:
+    clock = Clock(tmp_path)
+    clock.advance(-100 * 86400)
+    return clock.environment
+
+
+def check_shop(machine: Machine) -> None:
+    assert "leaked" not in machine.run("snakepit log replay -o json")
+    machine.run("snakepit log verify")
+    nodes = json.loads(machine.run("snakepit cluster status -o json 2> /dev/null"))
+    assert [(len(node["removals"]), node["jobs_paused"]) for node in nodes] == [(1, False)] * 3
+
+
+@OPTIONS
+@examples_of(PAGE, "Before you start", name="trial")
+@examples_of(PAGE, "On one machine")
+@examples_of(PAGE, "Remove a secret from a live session", name="secret")
+@examples_of(PAGE, "For auditors", name="audit")
+def test_one_machine(
+    network: Network,
+    long_ago: dict[str, str],
+    option: str,
+    trial: list[Block],
+    examples: list[Block],
+    secret: list[Block],
+    audit: list[Block],
+) -> None:
+    machine = network.add("machine", "10.0.0.1")
+    reader = Reader({"": machine}, [])
+    machine.run("snakepit cluster up --workers 0 --detach", environment=long_ago)
+    machine.run(SHOP)
+    for block in secret:
+        reader.type(block.text)
+    machine.run("snakepit cluster down; snakepit cluster up --detach")
+    machine.run("snakepit log checkpoint > saved.checkpoint; cp .local/state/snakepit/default/cluster.pub .")
+    for block in (*trial, *examples):
+        reader.type(block.text.replace(POLICY, option))
+    check_shop(machine)
+    assert machine.run("snakepit var get n -s shop") == "7\n"
+    machine.run("cp -a .local/state/snakepit/old old")
+    for block in audit:
+        reader.type(block.text)
+
+
+@OPTIONS
+@examples_of(PAGE, "With systemd")
+def test_three_servers(
+    network: Network, long_ago: dict[str, str], option: str, examples: list[Block]
+) -> None:
+    servers = [network.add(name, address) for name, address in SERVERS.items()]
+    laptop = network.add("laptop", "10.0.0.11")
+    reader = Reader({machine.name: machine for machine in (*servers, laptop)}, servers)
+    [create, move, settings, start, *_] = read(DEPLOYMENT, THREE_SERVERS)
+    write_settings(servers, settings.text)
+    for block in (create, move):
+        reader.type(block.text)
+    for server in servers:
+        server.run("systemctl start snakepit", environment=long_ago)
+    endpoints = {"SNAKEPIT_ENDPOINTS": ",".join(f"{address}:7001" for address in SERVERS.values())}
+    as_node = 'snakepit() { command snakepit "$@" --node-key /etc/snakepit/node.key; }'
+    servers[0].run(
+        f"{as_node}; snakepit cluster init; {SHOP}; snakepit session rm shop", environment=endpoints
+    )
+    reader.type("each$ sudo systemctl stop snakepit")
+    reader.type(start.text)
+    reader.type("laptop$ snakepit login")
+    for block in examples:
+        reader.type(block.text.replace(POLICY, option))
+    check_shop(laptop)

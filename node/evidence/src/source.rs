@@ -10,7 +10,7 @@ use snakepit_client::{
     Client, ClientError, EventQuery, EventStream, GetCheckpointResponse, Moment, SessionQuery,
     StoredEvent,
 };
-use snakepit_machine::Event;
+use snakepit_machine::{Event, Removal};
 use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::{Backup, DataDir, Identity, StateStore};
 use tokio::task::JoinHandle;
@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use crate::checkpoint::origin;
 use crate::log::EventLog;
 use crate::resume::replaced_message;
-use crate::selection;
+use crate::{removal, selection};
 
 /// Events in the order of their positions.
 pub type Events = Pin<Box<dyn Stream<Item = Result<StoredEvent>> + Send>>;
@@ -41,6 +41,18 @@ impl LogSource {
         }
         let dir = data_dirs(dir)?.swap_remove(0);
         Ok(Self::Node(open(&dir)?, dir))
+    }
+
+    /// Its removals of old history, for a remark. There are none if they cannot be read.
+    pub async fn removals(&self) -> Vec<Removal> {
+        match self {
+            Self::Cluster(client) => removal::of_cluster(client).await,
+            Self::Node(state, _) => state.removals().unwrap_or_default().to_vec(),
+            Self::Backup(backup) => {
+                let history = backup.manifest().history.clone();
+                history.unwrap_or_default().removals
+            }
+        }
     }
 
     /// The events that a query selects.
@@ -76,15 +88,24 @@ impl LogSource {
 
     /// The head of the log's Merkle tree of the first `size` events; 0 for all events.
     pub async fn tree_head(&self, size: u64) -> Result<GetCheckpointResponse> {
-        let (cluster_id, head) = match self {
+        let (cluster_id, head, removals) = match self {
             Self::Cluster(client) => return Ok(client.checkpoint(size).await?),
             Self::Node(state, dir) => {
                 let identity = Identity::read(dir).map_err(Error::failed)?;
                 let identity = identity
                     .ok_or_else(|| failed!("{} does not belong to a cluster", dir.display()))?;
-                (identity.cluster_id, state.log_head(size))
+                let removals = state.removals().map_err(Error::failed)?;
+                (identity.cluster_id, state.log_head(size), removals)
             }
-            Self::Backup(backup) => (backup.manifest().cluster_id.clone(), backup.log_head(size)),
+            Self::Backup(backup) => {
+                let manifest = backup.manifest();
+                let removals = manifest.history.as_ref().map(|it| &it.removals[..]);
+                (
+                    manifest.cluster_id.clone(),
+                    backup.log_head(size),
+                    removals.unwrap_or_default(),
+                )
+            }
         };
         let head = head.map_err(Error::failed)?;
         Ok(GetCheckpointResponse {
@@ -93,6 +114,7 @@ impl LogSource {
             root: head.root.to_vec().into(),
             peaks: head.peaks.iter().map(|hash| hash.to_vec().into()).collect(),
             chain_hash: head.chain_hash.to_vec().into(),
+            removals: removals.to_vec(),
             ..Default::default()
         })
     }

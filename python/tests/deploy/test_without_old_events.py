@@ -134,6 +134,7 @@ def test_live_work_needs_no_old_events(tmp_path: Path) -> None:
         assert "x-snakepit-index" not in dict(updates.initial_metadata())
         Api.of(cluster).problem(503, "GET watch", session="s", last_event_id=f"{old_position}.1")
         deployer.ask("log", "checkpoint")
+        wait_until(lambda: all(cluster.status()[0]["pinned_bytes"][it] for it in ("open_jobs", "subjects")))
 
         variables = {each.name: each for each in console_view(cluster).variables}
         assert (variables["short"].value_json, variables["long"].length) == ("[1]", len(ITEMS))

@@ -6,6 +6,7 @@
 mod consensus;
 mod drafts;
 mod external_workers;
+mod removal;
 mod searches;
 mod workflows;
 

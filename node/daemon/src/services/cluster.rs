@@ -76,6 +76,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         line: history.line,
         rank: history.rank,
         is_copy: history.is_copy,
+        removals: history.removals,
     });
     let pauses = replica.read_blocking(|state| Ok(state.rows().pauses()?));
     let pauses = pauses.await.unwrap_or_default();
@@ -135,6 +136,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         archive,
         dropped_position: replica.state.dropped(),
         dropping_problem: node.history_pruner.problem(),
+        pinned_bytes: node.capacity.pinned_bytes(),
         lost_events: node.history_pruner.lost_events(),
         keys_copied_ms: backup_reports.keys_copied_ms,
         second_backup_ms: backup_reports.second_backup_ms,

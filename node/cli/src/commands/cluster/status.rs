@@ -6,6 +6,8 @@ use serde_json::{Value as Json, json};
 use snakepit_admin::status::{NodeStatus, check_service, fetch, statuses};
 use snakepit_admin::{capacity, problems, uploads, wait};
 use snakepit_client::{ClientError, StatusResponse};
+use snakepit_evidence::removal;
+use snakepit_machine::Removal;
 use snakepit_report::format::human_ms;
 
 use crate::input::duration;
@@ -67,6 +69,7 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     ("", "disk_used_bytes", |n| {
         json(n, |s| json!(s.disk_used_bytes))
     }),
+    ("", "pinned_bytes", |n| json(n, pinned_bytes)),
     ("", "limits", |n| {
         cell(n, |s| {
             let limits = s.limits.iter().map(|limit| {
@@ -163,6 +166,15 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     ("", "workers_ready", |n| json(n, |s| s.workers_ready)),
 ];
 
+/// Only a cluster with removed history has this field.
+const REMOVALS: Column<NodeStatus> = ("", "removals", |n| {
+    cell(n, |s| Cell::json(json!(removals_of(s))))
+});
+
+fn removals_of(status: &StatusResponse) -> &[Removal] {
+    status.history.as_ref().map_or(&[], |it| &it.removals)
+}
+
 /// Titles of the columns that `status` shows without `--wide`.
 const LISTED: [&str; 10] = [
     "node",
@@ -198,9 +210,21 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
             error.hint("start a cluster with `snakepit cluster up`, or set --endpoints or --dir")
         );
     }
-    context.table_of(&LISTED, COLUMNS, &nodes)?;
+    let removals = statuses(&nodes).map(removals_of).find(|it| !it.is_empty());
+    let columns = [COLUMNS, removals.map(|_| REMOVALS).as_slice()].concat();
+    context.table_of(&LISTED, &columns, &nodes)?;
+    for record in removals
+        .into_iter()
+        .flatten()
+        .filter(|_| !context.is_json())
+    {
+        line(&removal::describe(record))?;
+    }
     if let Some(usage) = capacity::fullest_disk(&nodes).filter(|_| !context.is_json()) {
         line(&usage)?;
+    }
+    if let Some(pinned) = capacity::most_pinned(&nodes).filter(|_| !context.is_json()) {
+        line(&pinned)?;
     }
     print_backup(context, &nodes)?;
     if let Some(progress) = uploads::progress(&nodes).filter(|_| !context.is_json()) {
@@ -256,6 +280,16 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         return Err(Error::unavailable(problem));
     }
     Ok(())
+}
+
+/// Programs get every holder, even if it has pinned nothing.
+fn pinned_bytes(status: &StatusResponse) -> Json {
+    let mut all =
+        json!({"open_jobs": 0, "failed_jobs": 0, "cancelled_jobs": 0, "subjects": 0, "other": 0});
+    for (holder, bytes) in &status.pinned_bytes {
+        all[holder] = json!(bytes);
+    }
+    all
 }
 
 /// Say how old the last backup is, if there is one.

@@ -67,6 +67,9 @@ class Trial(World):
         async def respond(messages, _):
             name = messages[0].parts[-1].content
             number = sum(message.kind == "response" for message in messages)
+            if self.after_stop is not None and name != "cleanup":
+                # It was already on its way, and must be interrupted.
+                await asyncio.sleep(5)
             await self.attempt(f"{name} {number}")
             rounds = self.program.scripts.get(name, [])
             calls = [ai.ToolCallPart(tool, {"name": it}) for tool, it in (*rounds, [])[number]]

@@ -33,6 +33,7 @@ fn a_restored_cluster_forgets_its_nodes() {
         source: "c-1".into(),
         position: last,
         left_out: 3,
+        removals: Vec::new(),
     });
     assert_eq!(effects.payloads(), [&restored]);
     assert_eq!(machine.rows.nodes().unwrap(), None);

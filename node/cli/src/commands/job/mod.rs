@@ -191,7 +191,7 @@ async fn list(context: &Context, client: &Client, args: ListArgs) -> Result {
         .newest_jobs(&query, limit.saturating_add(1), job_search::progress())
         .await;
     let session = args.session.as_deref().unwrap_or_default();
-    let mut jobs = missing_session::explain(&client, jobs, session).await?;
+    let mut jobs = missing_session::explain(client, jobs, session).await?;
     if jobs.len() > limit {
         note!("showing only the first {limit}; filter with --state, or list all with --limit 0");
     }

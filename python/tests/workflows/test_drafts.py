@@ -259,6 +259,31 @@ def test_drafts_need_the_right_to_watch_and_to_see_the_job(nodes, stack, session
     assert "draft" not in pages["other"].kinds
 
 
+def test_a_draft_needs_its_job_to_have_the_right_to_write(session, reader, gates):
+    session["chat"] = []
+    session.set_access("chat", {"write": {"principals": ["nobody"]}})
+    page = reader(session, names=())
+    job = session.submit("speak", script=[["forged", ["emit", "last", "c"], wait(gates[0])]])
+    page.until(lambda: page.drafts)
+    assert page.texts == ["c"]
+    job.cancel()
+
+
+def test_a_read_rule_covers_the_raw_drafts_of_a_job(nodes, stack, session, reader, gates):
+    session["chat"] = []
+    session.set_access("chat", {"read": {"principals": ["nobody"]}})
+    page = reader(session, names=("last",))
+    submitter = stack.enter_context(contextlib.contextmanager(surfaces.connect)("sync", user(nodes, "owner")))
+    script = [["secret", ["emit", "chat", {"secret": 1}], ["emit", "last", "c"], wait(gates[0])]]
+    job = submitter.session(session.id).submit("speak", script=script)
+    page.until_texts("c")
+    assert session.job(job.name).status().progress == {"secret": 1}
+    assert job.status().progress is None
+    with job.stream() as stream:
+        assert next(stream.events()).kind == "gap"
+    job.cancel()
+
+
 def test_an_erasure_ends_the_drafts_of_a_sealed_session(client, reader, gates):
     subject = uuid.uuid4().hex
     session = client.create_session(f"sealed:{subject}", subject=subject)

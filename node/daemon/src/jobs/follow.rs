@@ -90,6 +90,16 @@ impl FollowedJob {
         key.await.map(drop)
     }
 
+    /// Whether the rules of the session's variables let the client see the job's items.
+    pub(crate) async fn may_see_items(&self) -> Result<bool, Failure> {
+        let GetJobRequest {
+            session_id, name, ..
+        } = &self.request;
+        self.jobs
+            .may_see_items(&self.context, session_id, name)
+            .await
+    }
+
     /// Waits until the job may have changed, the next barrier is due, or `deadline` passes.
     pub(crate) async fn changed(&mut self, deadline: Option<Instant>) -> Result<(), Failure> {
         let until = deadline.map_or(self.next_barrier, |end| end.min(self.next_barrier));

@@ -1,4 +1,4 @@
-//! Applies the read rules of variables to a job's timeline.
+//! Applies the read rules of variables to a job's timeline, and to a workflow's raw drafts.
 //!
 //! A tool can read variables that its caller can't, and any later argument, result or error of a step may be derived from
 //! them. Nothing tracks that, and reads inside steps aren't recorded. So a timeline has values only for a reader who may
@@ -63,6 +63,35 @@ impl Jobs {
         );
         job.refusal_kind = "history".into();
         Ok(())
+    }
+
+    /// Whether the caller may see a job's items and progress. A workflow's are drafts for any of its session's lists.
+    pub(crate) async fn may_see_items(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        name: &str,
+    ) -> Result<bool, Failure> {
+        let workflow = || self.replica.state.rows().workflow(session_id, name);
+        if context.may_read_log() || workflow()?.is_none() {
+            return Ok(true);
+        }
+        let (origin, session_id) = (context.origin.clone(), session_id.to_owned());
+        let read = self.replica.read_view(move |_, rows| {
+            let reader = Actor {
+                principal: &origin.principal.name,
+                tool: &origin.tool,
+            };
+            for variable in rows.find_variables(&session_id, "*", "")? {
+                let rules = variable?.access_json;
+                let denies = |action| access::check(&rules, "", action, reader).is_err();
+                if denies(Action::Read) || denies(Action::Watch) {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        });
+        read.await
     }
 }
 

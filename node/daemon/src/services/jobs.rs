@@ -215,6 +215,7 @@ pub(crate) async fn get_job(mut scope: Scope, mut request: GetJobRequest) -> Rep
     if job.is_in(JobState::Running)
         && (job.refusal.is_empty() || job.refusal_kind == "history")
         && let Some(progress) = node.dispatcher.job_progress(job.node, &job.call_id).await
+        && (jobs.may_see_items(context, &job.session_id, &job.name)).await?
     {
         match progress.value {
             // Progress values are small, so they are converted inline.

@@ -236,6 +236,11 @@ impl JobStreamer {
             return Ok(());
         }
         self.job.check_not_erased().await?;
+        if !self.job.may_see_items().await? {
+            self.skip_to(self.offset.next + batch.items.len() as u64)
+                .await;
+            return Ok(());
+        }
         for item in &mut batch.items {
             item.number = self.offset.next;
             self.offset.next += 1;

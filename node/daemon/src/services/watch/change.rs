@@ -48,15 +48,14 @@ pub(super) enum JobChange {
     QuestionOpened,
     /// A question was answered, has timed out or was withdrawn.
     QuestionClosed,
-    /// A step or another journal entry, which watches don't report.
-    Internal,
     /// Any other change of its state.
     State,
 }
 
 impl JobChange {
-    fn of(payload: Payload) -> Self {
-        match payload {
+    /// `None` for a step or another journal entry. Watches don't report those, so they mustn't fill their feeds.
+    fn of(payload: Payload) -> Option<Self> {
+        Some(match payload {
             Payload::JobStarted(start) => Self::Started(start.call_id),
             Payload::JobPostponed(end) => Self::Stopped(end.call_id),
             Payload::JobEnded(end) => Self::Stopped(end.call_id),
@@ -64,15 +63,15 @@ impl JobChange {
             Payload::JobEntryRecorded(entry) if entry.kind == "ask" => match &*entry.outcome {
                 _ if entry.wait.is_some() => Self::QuestionOpened,
                 // The answer has closed it already.
-                "ok" => Self::Internal,
+                "ok" => return None,
                 _ => Self::QuestionClosed,
             },
             Payload::JobEntryRecorded(entry) if entry.phase == EntryPhase::Cut.name() => {
                 Self::QuestionClosed
             }
-            Payload::JobEntryRecorded(_) | Payload::JobStepStored(_) => Self::Internal,
+            Payload::JobEntryRecorded(_) | Payload::JobStepStored(_) => return None,
             _ => Self::State,
-        }
+        })
     }
 }
 
@@ -190,8 +189,8 @@ pub(super) fn read(
     }
     let session_id = event.session_id.clone();
     if event.payload.job().is_some() {
-        let change = Change::Job(event.position, JobChange::of(event.payload));
-        return Ok(Some((session_id, change)));
+        let change = JobChange::of(event.payload);
+        return Ok(change.map(|it| (session_id, Change::Job(event.position, it))));
     }
     let Some(fields) = variable_fields(&event.payload) else {
         let has_ended = matches!(

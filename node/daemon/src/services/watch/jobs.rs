@@ -102,11 +102,8 @@ impl JobWatch {
         position: u64,
         change: &JobChange,
     ) -> Result<Option<(VariableUpdate, JobEntry)>, Failure> {
-        let is_question = match change {
-            JobChange::Internal => return Ok(None),
-            JobChange::QuestionOpened | JobChange::QuestionClosed => true,
-            _ => false,
-        };
+        let is_closed = matches!(change, JobChange::QuestionClosed);
+        let is_question = is_closed || matches!(change, JobChange::QuestionOpened);
         let read = move |state: &StateStore, rows: &StateView<'_>| {
             let event = event_at(state, position)?;
             let row = match rows.job(&event.session_id, event.payload.job().unwrap_or_default())? {
@@ -124,7 +121,8 @@ impl JobWatch {
             let update = VariableUpdate {
                 timestamp: Some(times::timestamp(event.time_ms)),
                 raft_index: event.raft_index,
-                cause: Some((&event).into()),
+                // The caller may not have seen the question, and so mustn't learn who has answered it.
+                cause: (!is_closed).then(|| (&event).into()),
                 ..update(position, &job)
             };
             Ok(Some((update, job)))

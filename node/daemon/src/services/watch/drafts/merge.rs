@@ -115,9 +115,9 @@ impl Merge {
         }
     }
 
-    /// Drops the drafts of the lists that the reader may not see. They don't come back.
-    pub(super) fn hide(&mut self, mut is_hidden: impl FnMut(&str) -> bool) -> Vec<Discard> {
-        self.discard(|draft| is_hidden(&draft.unsent.name))
+    /// Drops the drafts that the reader may not see, by their attempt and list. They don't come back.
+    pub(super) fn hide(&mut self, mut is_hidden: impl FnMut(&str, &str) -> bool) -> Vec<Discard> {
+        self.discard(|draft| is_hidden(&draft.attempt, &draft.unsent.name))
     }
 
     /// Takes in an attempt's next items.

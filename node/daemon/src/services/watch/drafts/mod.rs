@@ -14,6 +14,7 @@ use futures_util::FutureExt as _;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use snakepit_machine::access::{self, Action, Actor};
 use snakepit_machine::{JobRow, JobRows as _, ListItems, RowsExt as _, attempt_node, attempt_of};
 use snakepit_proto::bridge::{Draft, VariableUpdate};
 use snakepit_proto::peer::{ReadItemsRequest, ReadItemsResponse};
@@ -127,7 +128,7 @@ impl DraftWatch {
         }
     }
 
-    /// Discards the drafts that the caller doesn't watch or may no longer see.
+    /// Discards the drafts that the caller doesn't watch or may no longer see, and those that their job may not save.
     pub(super) async fn hide(&mut self) -> Result<Vec<VariableUpdate>, Failure> {
         if !self.merge.has_drafts() {
             return Ok(Vec::new());
@@ -139,7 +140,7 @@ impl DraftWatch {
         };
         let (rows, session_id, filter) =
             (node.replica.state.rows(), &self.session_id, &self.filter);
-        let is_visible = |name: &str| {
+        let is_visible = |attempt: &str, name: &str| {
             let Ok(row) = rows.variable(session_id, name) else {
                 return false;
             };
@@ -147,13 +148,26 @@ impl DraftWatch {
             let (id, rules) = row
                 .as_ref()
                 .map_or((name, ""), |row| (&row.id, &row.access_json));
+            let may_save = |job: Arc<JobRow>| {
+                let writer = Actor {
+                    principal: &job.principal.name,
+                    tool: &job.tool,
+                };
+                access::check(rules, name, Action::Write, writer).is_ok()
+            };
+            // If the attempt has just ended, the log decides.
+            let is_allowed = rules.is_empty()
+                || (rows.job_of_call(attempt)).is_ok_and(|job| job.is_none_or(may_save));
             (filter.is_empty() || filter.contains(name) || filter.contains(id))
+                && is_allowed
                 && self
                     .view
                     .watchable_under(session_id, name, &[rules])
                     .is_ok()
         };
-        let hidden = self.merge.hide(|name| is_erased || !is_visible(name));
+        let hidden = self
+            .merge
+            .hide(|attempt, name| is_erased || !is_visible(attempt, name));
         Ok(discards(hidden))
     }
 

@@ -305,7 +305,7 @@ impl World {
             return;
         }
         self.read_log(self.log.len());
-        let hidden = self.merge.hide(|name| self.is_denied && name == GUARDED);
+        let hidden = self.merge.hide(|_, name| self.is_denied && name == GUARDED);
         self.discard(hidden);
         let (discards, pieces) = self.merge.flush();
         self.discard(discards);

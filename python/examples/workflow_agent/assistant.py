@@ -1,5 +1,6 @@
 """A shop's agent. The list `chat` is what the page shows, and `history` is what the model gets."""
 
+import json
 import os
 from collections.abc import AsyncIterable
 
@@ -12,6 +13,7 @@ from snakepit.integrations.pydantic_ai import SnakepitSteps
 Context = ai.RunContext[AsyncSession]
 MESSAGES = ai.ModelMessagesTypeAdapter
 HISTORY_TURNS = 20
+HISTORY_BYTES_MAX = 1_000_000
 
 
 async def show(ctx: Context, events: AsyncIterable[ai.AgentStreamEvent]) -> None:
@@ -83,10 +85,11 @@ async def take_inbox(session: AsyncTransaction) -> list[str]:
 
 @workflow(serial=True, retries=3)
 async def converse(session: AsyncSession) -> None:
-    if not (texts := await session.transact(take_inbox)):
+    if not await session.get("inbox", []):
         return
-    recent = [message for turn in await session.last("history", HISTORY_TURNS) for message in turn]
-    async with assistant.iter(texts, message_history=MESSAGES.validate_python(recent), deps=session) as run:
+    history = MESSAGES.validate_python(await recent_messages(session))
+    texts = await session.transact(take_inbox)
+    async with assistant.iter(texts, message_history=history, deps=session) as run:
         try:
             async for node in run:
                 if ai.Agent.is_model_request_node(node) and not current_job().stopped:
@@ -94,6 +97,14 @@ async def converse(session: AsyncSession) -> None:
                     node.request.parts = [*node.request.parts, *map(ai.UserPromptPart, follow_ups)]
         finally:
             await save_turn(session, MESSAGES.dump_python(run.new_messages(), mode="json"))
+
+
+@step
+async def recent_messages(session: AsyncSession) -> list:
+    turns = await session.last("history", HISTORY_TURNS)
+    while len(json.dumps(turns)) > HISTORY_BYTES_MAX:
+        del turns[0]
+    return [message for turn in turns for message in turn]
 
 
 @step(ignore=["messages"])  # their timestamps differ in each replay

@@ -176,6 +176,19 @@ def test_the_conversation_goes_on_after_a_failure_and_a_stop(chat, folder):
     assert chat.session["history"][-1][-1]["parts"][0]["content"] == "again"
 
 
+@needs_nodes
+def test_large_turns_leave_the_window(chat):
+    chat.send("first")
+    wait_for_jobs(chat.session)
+    [turn] = chat.session["history"]
+    turn[-1]["parts"][0]["content"] = "x" * 900_000
+    for _ in range(6):
+        chat.session.append("history", turn)
+    chat.send("hello")
+    wait_for_jobs(chat.session)
+    assert chat.notes("model") == [["first"], ["hello"]]
+
+
 @examples_of(PAGE, "Run agents", count=1)
 def test_turn_1000_costs_at_most_twice_turn_20(examples, tmp_path, monkeypatch):
     def measure(node, method, request, *rest):

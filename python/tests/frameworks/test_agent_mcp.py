@@ -152,6 +152,27 @@ def test_jobs_share_a_subprocess_until_the_last_one_has_released_it(ledger):
     assert len(ledger.lines("pay")) == 10
 
 
+@pytest.mark.usefixtures("ledger")
+def test_runs_have_their_own_sessions():
+    toolset, world = MCPToolset(mcp_server.server), World()
+    clients, both_running = [], asyncio.Barrier(2)
+
+    async def note_client(_ctx, call, name, arguments):
+        await both_running.wait()
+        clients.append(call.func.__self__.client.session)
+        return await call(name, arguments)
+
+    toolset.process_tool_call = note_client
+
+    @workflow
+    async def run() -> None:
+        await asyncio.gather(*(world.agent(it, pay(it), toolsets=[toolset]).run("Go") for it in "ab"))
+
+    with world.stage(run) as stage:
+        stage.result(stage.submit("run"))
+    assert len(set(map(id, clients))) == 2
+
+
 def accepts(port):
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -39,6 +39,10 @@ _PRIVATE_NAMES: Final = (
     "pydantic_ai.durable_exec._toolset.guard_run_context",
     "pydantic_ai.durable_exec.replay_scope",
 )
+_MCP_SESSION_FIELDS: Final = (
+    *("_exit_stack", "_server_info", "_server_capabilities", "_instructions", "_session_run_context"),
+    *("_calling_run_contexts", "_cached_tools", "_cached_resources", "_cached_prompts"),
+)
 
 
 class Effects(TypedDict, total=False):
@@ -210,14 +214,23 @@ def has_fixed_tools(toolset: Any) -> bool:
     return getattr(toolset, "_kept_tools", None) is not None
 
 
-async def end_idle_server(toolset: Any) -> None:
-    """End the subprocess of an `MCPToolset`, which it keeps alive by default, unless somebody is using it."""
-    transport = toolset.client.transport
-    # Whoever enters the toolset meanwhile waits for this lock, and then starts a new process.
-    async with toolset._enter_lock:
-        is_shared = getattr(getattr(transport, "transport", transport), "_active_sessions", 0)
-        if not (toolset.is_running or toolset.client.is_connected() or is_shared):
-            await transport.close()
+def with_own_session(toolset: Any) -> Any:
+    """A copy of an `MCPToolset` that isn't connected. Over stdio, it shares the original's subprocess."""
+    own = copy.copy(toolset)
+    vars(own).pop("_enter_lock", None)
+    vars(own).update(dict.fromkeys(_MCP_SESSION_FIELDS), _running_count=0, client=toolset.client.new())
+    return own
+
+
+async def end_idle_servers(toolset: Any) -> None:
+    """End the subprocesses of an `MCPToolset`, which it keeps alive by default, unless they are in use."""
+    outer = toolset.client.transport
+    for transport in getattr(outer, "_transports", [outer]):
+        if hasattr(transport, "_active_sessions"):
+            # Whoever connects meanwhile waits for this lock, and then starts a new process.
+            async with transport._connect_lock:
+                if not transport._active_sessions:
+                    await transport.close()
 
 
 def redirect_events(ctx: ai.RunContext[Any], receive: Callable[[Any], None]) -> None:

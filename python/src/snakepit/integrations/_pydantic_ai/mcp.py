@@ -22,8 +22,8 @@ from snakepit.integrations._pydantic_ai import effects, outcomes, runs, telemetr
 from snakepit.worker._workflows._model import OWN_BRANCH
 
 _MODULE: Final = "pydantic_ai.mcp"
-# The code of MCP's error, which pydantic-ai passes on to the model.
-_CONNECTION_CLOSED: Final = -32000
+# MCP's codes for a closed connection and an unknown session. pydantic-ai passes these errors on to the model.
+_SESSION_ERRORS: Final = (-32000, -32600)
 
 
 def watch() -> None:
@@ -50,7 +50,10 @@ def _adapt(kind: Any) -> None:
 
     async def wrap(toolset: Any, ctx: ai.RunContext[Any]) -> Any:
         own = await for_run(toolset, ctx)
-        return own if workflow_body.get() is None else _Server(own)
+        # Earlier releases could use a toolset that was connected already, and had cached its tools.
+        if (body := workflow_body.get()) is None or not body.changed(f"{OWN_BRANCH}MCP steps"):
+            return own
+        return _Server(effects.with_own_session(own))
 
     def only_outside_workflows(method: Any, *, returns_self: bool) -> Any:
         @functools.wraps(method)
@@ -111,8 +114,7 @@ class _Server(ai.WrapperToolset[Any]):
         self._resources.release(self._close)
 
     async def get_tools(self, ctx: ai.RunContext[Any]) -> dict[str, Any]:
-        # Earlier releases could use a toolset that knew its tools without connecting.
-        if effects.has_fixed_tools(self.wrapped) or not runs.body().changed(f"{OWN_BRANCH}MCP steps"):
+        if effects.has_fixed_tools(self.wrapped):
             return await super().get_tools(ctx)
         if self._listing is None or not self.wrapped.cache_tools:
             self._listing = await self._list(effects.isolated(ctx))
@@ -163,7 +165,7 @@ class _Server(ai.WrapperToolset[Any]):
             yield
         except Exception as error:
             # The session may be broken, so the next try gets a new one.
-            is_closed = getattr(error.__cause__, "code", None) == _CONNECTION_CLOSED
+            is_closed = getattr(error.__cause__, "code", None) in _SESSION_ERRORS
             if is_closed or not isinstance(error, outcomes.SIGNALS):
                 with contextlib.suppress(Exception):
                     await self._close()
@@ -176,4 +178,4 @@ class _Server(ai.WrapperToolset[Any]):
                     self._is_open = False
                     await self.wrapped.__aexit__(None, None, None)
             finally:
-                await effects.end_idle_server(self.wrapped)
+                await effects.end_idle_servers(self.wrapped)

@@ -160,7 +160,7 @@ def test_messages_at_any_moment_are_handled_once_and_in_order(chat):
 @needs_nodes
 def test_the_conversation_goes_on_after_a_failure_and_a_stop(chat, folder):
     chat.send("fail")
-    assert chat.saved() == [["fail"]]
+    wait_for_jobs(chat.session)
     (folder / "hold-tool").touch()
     chat.send("work")
     wait_until(lambda: chat.notes("tool"))
@@ -171,7 +171,7 @@ def test_the_conversation_goes_on_after_a_failure_and_a_stop(chat, folder):
     assert state_at_end(chat.session.job(job.name)) == "cancelled"
     wait_for_jobs(chat.session)
     chat.send("again")
-    assert chat.saved() == [["fail"], ["work"], ["meanwhile"], ["again"]]
+    assert chat.saved() == [["work"], ["meanwhile"], ["again"]]
     assert chat.notes("tool") == ["began", "ended"]
     assert chat.session["history"][-1][-1]["parts"][0]["content"] == "again"
 

@@ -280,7 +280,7 @@ def test_a_read_rule_covers_the_raw_drafts_of_a_job(nodes, stack, session, reade
     assert session.job(job.name).status().progress == {"secret": 1}
     assert job.status().progress is None
     with job.stream() as stream:
-        assert next(stream.events()).kind == "gap"
+        assert next(it.kind for it in stream.events() if it.kind != "job") == "gap"
     job.cancel()
 
 

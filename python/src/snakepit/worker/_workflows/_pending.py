@@ -24,14 +24,15 @@ class Pending:
 
     def add(self, operation: Operation) -> None:
         """Give a new operation its key. Equal calls are told apart by their order."""
-        operation.key = self.next_key(operation)
-        self._occurrences[operation.call] += 1
+        call = _call_of(operation)
+        self._occurrences[call] += 1
+        operation.key = f"{call}#{self._occurrences[call]}"
         self.by_key[operation.key] = operation
         self.changed[operation] = None
 
     def next_key(self, operation: Operation) -> str:
         """The key that `add` would give it."""
-        call = digest([operation.kind, operation.name, operation.arguments])
+        call = _call_of(operation)
         return f"{call}#{self._occurrences[call] + 1}"
 
     def adopt(self, operation: Operation, key: str) -> None:
@@ -77,6 +78,10 @@ class Pending:
     def stop_key(self) -> str:
         """Identifies the point at which a stop arrives."""
         return digest(sorted(self.by_key))
+
+
+def _call_of(operation: Operation) -> str:
+    return digest([operation.kind, operation.name, operation.arguments])
 
 
 def select(operations: Mapping[T, object], blocker: Operation | None) -> Iterator[T]:

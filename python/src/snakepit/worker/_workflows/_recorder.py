@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Collection, Iterator
-from typing import Final, NoReturn
+from typing import Final, NoReturn, cast
 
 from snakepit._running import warn_once
 from snakepit.worker._calls import _archived
@@ -148,10 +148,9 @@ class Recorder:
         start = Entry("start", options=operation.options)
         if isinstance(operation, Wait):
             start.deadline_ms = min(NEVER, self._journal.now_ms() + operation.timeout_ms)
-        elif self._scopes and isinstance(operation, StepCall) and operation.kind == "step":
-            busy_steps = self._busy_steps(None, self._journal.now_ms())
-            if is_overtaking(operation, self._scopes, busy_steps):
-                start.options = [ENDS_SCOPES]
+        elif self._scopes and operation.kind == "step":
+            overtakes = is_overtaking(cast("StepCall", operation), self._scopes, self._busy_steps())
+            start.options = [ENDS_SCOPES] if overtakes else start.options
         if operation.inputs is not None:
             start.digests = operation.inputs.digests()
             if (key := self._remainder.take_key(operation)) != operation.key:
@@ -224,7 +223,9 @@ class Recorder:
             return None
         now_ms = self._journal.now_ms()
         waits = list(select(self._pending.waits, blocker))
-        is_busy = self._has_active_steps() or any(self._busy_steps(blocker, now_ms))
+        is_busy = self._has_active_steps() or not all(
+            self._can_interrupt(step, now_ms) for step in select(self._pending.idle_steps, blocker)
+        )
         if is_busy and all(wait.condition is None and wait.due_ms > now_ms for wait in waits):
             return None
         poll = self._fresh_poll(waits)
@@ -247,13 +248,12 @@ class Recorder:
     def _has_active_steps(self) -> bool:
         return len(self._running_steps) > len(self._parked_steps) or bool(self._finished_steps)
 
-    def _busy_steps(self, blocker: Operation | None, now_ms: int) -> Iterator[StepCall]:
+    def _busy_steps(self) -> Iterator[StepCall]:
         """The steps that a stop waits for."""
+        now_ms = self._journal.now_ms()
         yield from self._running_steps - self._parked_steps
         yield from self._finished_steps
-        yield from (
-            it for it in select(self._pending.idle_steps, blocker) if not self._can_interrupt(it, now_ms)
-        )
+        yield from (step for step in self._pending.idle_steps if not self._can_interrupt(step, now_ms))
 
     def _can_interrupt(self, step: StepCall, now_ms: int) -> bool:
         """Whether a stop can end a step, because it is certainly pausing between two polls or requests."""

@@ -145,6 +145,7 @@ impl Client {
         let request = GetCheckpointRequest {
             size,
             session_id: String::new(),
+            knows_removals: true,
         };
         self.long_read(request, rpc!(Audit::get_checkpoint)).await
     }
@@ -158,6 +159,7 @@ impl Client {
         let request = GetCheckpointRequest {
             size: 0,
             session_id: session_id.to_owned(),
+            knows_removals: true,
         };
         self.long_read(request, rpc!(Audit::get_checkpoint)).await
     }

@@ -30,7 +30,7 @@ use tokio::runtime::Handle;
 
 use self::coverage::Coverage;
 use self::digests::Digests;
-pub use self::rewrite::verify_rewrite;
+pub use self::rewrite::{VerifiedRewrite, verify_rewrite};
 use crate::bases::is_before;
 use crate::checkpoint::{Checkpoint, NoteError, VerifyingKey};
 use crate::export::unknown_field;
@@ -93,6 +93,8 @@ pub struct NodeLog {
     pub needs_newer_verifier: bool,
     /// The records of removed history in the verified events.
     pub removals: Vec<Removal>,
+    /// Number of events at the end of the log before the last removal that this one lacks, if the two were compared.
+    pub lacking_events: u64,
 }
 
 /// Read a checkpoint that one of the `keys` has signed. Each is the text of a public key, or the path of a file with it.

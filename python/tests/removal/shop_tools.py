@@ -1,6 +1,6 @@
 """A shop whose workflows finish, wait, fail, and have children in other sessions."""
 
-from snakepit import Session, Transaction, connect, step, tool, workflow
+from snakepit import Session, Transaction, connect, durable, step, tool, workflow
 
 YEAR_S = 365 * 86400
 
@@ -29,6 +29,11 @@ def parent(session: Session, child_session: str) -> list:
 def count(session: Transaction) -> int:
     session["n"] = session.get("n", 0) + 1
     return session["n"]
+
+
+@durable(rate="1/h")
+def hourly() -> None:
+    pass
 
 
 @tool

@@ -33,6 +33,7 @@ COMMANDS = {
     "calls --session gone": 0,
     "call replay 01a2e280-7d0c-762d-be6e-2fa420397574": 1,
     "job show job@gone": 1,
+    "var history x --session gone": 1,
     "session fork gone --at 2 --as back": 1,
     "restore new-backup --at 2 --config unused-1/node.toml --copy": 1,
 }
@@ -91,7 +92,7 @@ def test_each_reader_says_that_history_was_removed(site: Site, caplog: pytest.Lo
 
     exports = {
         "whole.jsonl": [],
-        "early.jsonl": ["--to", 2],
+        "early.jsonl": ["--to", 1],
         "late.jsonl": ["--from", record["old_size"] + 2, "--form", "cloudevents"],
         "receipt.jsonl": ["--session", "kept"],
     }
@@ -99,4 +100,6 @@ def test_each_reader_says_that_history_was_removed(site: Site, caplog: pytest.Lo
         site.json("log", "export", "--out", file, *options)
         [stated] = verified(site, file)["removals"]
         assert stated.items() <= record.items()
+    site.json("log", "export", "--out", "short.jsonl", "--to", 2)
+    assert f"up to event {record['old_size'] + 1}" in site.text("log", "verify", "short.jsonl", code=1)
     assert "removals" not in verified(site, "earlier.jsonl")

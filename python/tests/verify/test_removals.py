@@ -9,11 +9,14 @@ from typing import Any
 import pytest
 
 from snakepit.verify import _arguments
+from snakepit.verify._documents import parse
 from snakepit.verify._fault import Fault
+from snakepit.verify._removals import Coverage, read
 from tests.verify.exports import SIGNER, Export, check, export
 from tests.verify.samples import KINDS, RECORD, REMOVED, REWRITTEN, Sample
 
 KEPT = KINDS[0]
+RESTORED = next(sample for sample in KINDS if sample.event == "ClusterRestored")
 
 
 def rewritten(samples: list[Sample], first: int = 1, **manifest: Any) -> Export:
@@ -23,7 +26,7 @@ def rewritten(samples: list[Sample], first: int = 1, **manifest: Any) -> Export:
     return exported
 
 
-@pytest.mark.parametrize(("first", "last"), [(1, 4), (1, 2), (3, 3), (4, 4)])
+@pytest.mark.parametrize(("first", "last"), [(1, 4), (1, 3), (2, 2), (3, 3), (4, 4)])
 def test_every_range_states_the_removal(
     first: int, last: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -44,7 +47,10 @@ def test_every_range_states_the_removal(
         ([REMOVED, REMOVED, REWRITTEN], {}, 2, "no record of a removal covers it"),
         ([KEPT, KEPT, REWRITTEN, REMOVED], {}, 4, "no record of a removal covers it"),
         ([REMOVED, KEPT, KEPT], {}, 1, "the log has no record"),
-        ([REMOVED, REMOVED, REWRITTEN], {"removals": [RECORD, RECORD]}, 2, "the log has no record"),
+        ([REMOVED, REMOVED, REWRITTEN], {"removals": [RECORD, RECORD]}, 1, "the log has no record"),
+        ([REMOVED, KEPT], {}, 1, "ends before the record"),
+        ([REMOVED, KEPT, KEPT], {"removals": [RECORD | {"old_size": 10**9}]}, 1, "ends before the record"),
+        ([REMOVED, KEPT, REWRITTEN, RESTORED], {}, 4, "does not repeat"),
         ([KEPT, KEPT, REWRITTEN], {"removals": None}, 3, "the manifest doesn't have"),
         ([KEPT, KEPT, REWRITTEN], {"removals": [RECORD | {"events": 2}]}, 3, "the manifest doesn't have"),
         ([KEPT], {"removals": [RECORD | {"events": -1}]}, None, "not the record of a removal"),
@@ -59,3 +65,12 @@ def test_a_signature_does_not_excuse_a_missing_record(
     with pytest.raises(Fault, match=problem) as raised:
         check(exported.data, exported.manifest)
     assert (type(raised.value), raised.value.position) == (Fault, position)
+
+
+def test_a_record_after_the_checkpoint_does_not_cover_signed_events() -> None:
+    records, _ = parse(json.dumps([RECORD]))
+    coverage = Coverage(read(records, "the manifest"), signed_to=2)
+    coverage.add_removed(1)
+    coverage.add_records(3, records)
+    with pytest.raises(Fault, match="ends before the record"):
+        coverage.finish(3)

@@ -2,9 +2,10 @@
 //!
 //! Each event is either kept byte for byte, or replaced by `EventRemoved`. These are removed:
 //!
-//! 1. All events of a session that ended before the cut, even if its id was reused.
+//! 1. All events of a session that ended before the cut, even if its id was reused. It stays if it has the last start of
+//!    a tool whose rate limit was still used at the cut, unless the scope names it.
 //! 2. Batches of call records, and calls without a session, from before the cut. A call whose response is still stored
-//!    stays, or its idempotency key would run again.
+//!    stays, or its idempotency key would run again, unless it began in a removed session.
 //! 3. Global programs that ended before the cut.
 //! 4. Every `EventsArchived`, because it has hashes of the old log.
 //!
@@ -20,12 +21,15 @@ use std::collections::BTreeSet;
 
 use snakepit_machine::evolve::REQUESTS_KEPT_MS;
 use snakepit_machine::{Event, Payload, stored};
+use snakepit_proto::events::schema::Wire;
 
 pub use self::plan::{Fate, Kind, Plan};
 use crate::identity::now_ms;
 
 /// Minimum age of a cut, in milliseconds. No client still retries a request from before it.
 pub const CUT_AGE_MIN_MS: u64 = REQUESTS_KEPT_MS;
+/// The number of the field `Event.event_removed`.
+const EVENT_REMOVED: u32 = 93;
 
 /// What to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,6 +52,12 @@ impl Scope {
     fn includes(&self, session_id: &str) -> bool {
         self.sessions.is_empty() || self.sessions.contains(session_id)
     }
+}
+
+/// Whether stored bytes are those of a removed event. This is much faster than decoding them.
+pub(crate) fn is_removed(bytes: &[u8]) -> bool {
+    let mut fields = Wire(bytes);
+    std::iter::from_fn(|| fields.field()).any(|(number, _)| number == EVENT_REMOVED)
 }
 
 /// The bytes that replace a removed event.

@@ -1,8 +1,9 @@
 //! Chooses the events to remove, in two passes over a log and in bounded memory.
 
+use std::collections::BTreeMap;
 use std::io;
 
-use snakepit_machine::{CallRecord, Event, Payload, Rows, RowsExt as _};
+use snakepit_machine::{CallRecord, Event, JobRows as _, Payload, Rows, RowsExt as _};
 
 use super::Scope;
 use crate::error::rows_error;
@@ -66,8 +67,10 @@ impl Lifetimes {
 struct Call {
     /// Position of the last one.
     last: u64,
-    /// Whether one is from after the cut, or holds an idempotency key.
+    /// Whether one is from after the cut, or holds an idempotency key that outlasts its session.
     is_needed: bool,
+    /// Whether its start is among them. Otherwise, it may have begun in its session.
+    has_start: bool,
 }
 
 /// A value of a plan, which stores it as numbers. A missing one has only zeros.
@@ -92,13 +95,16 @@ impl Entry for Lifetimes {
 }
 
 impl Entry for Call {
-    fn from_numbers([last, is_needed, ..]: [u64; 4]) -> Self {
-        let is_needed = is_needed > 0;
-        Self { last, is_needed }
+    fn from_numbers([last, is_needed, has_start, _]: [u64; 4]) -> Self {
+        Self {
+            last,
+            is_needed: is_needed > 0,
+            has_start: has_start > 0,
+        }
     }
 
     fn numbers(self) -> [u64; 4] {
-        [self.last, self.is_needed.into(), 0, 0]
+        [self.last, self.is_needed.into(), self.has_start.into(), 0]
     }
 }
 
@@ -109,6 +115,8 @@ pub struct Plan {
     cut: u64,
     /// [`Lifetimes`] and [`Call`]s. The keys are hashes, so temporary files reveal no ids.
     entries: SpillMap,
+    /// The sessions that a rate limit depends on, at most one for each tool, and whether they ended before the cut.
+    rate_limited: BTreeMap<String, bool>,
 }
 
 impl Plan {
@@ -118,6 +126,7 @@ impl Plan {
             scope,
             cut: 0,
             entries: SpillMap::with_memory(MEMORY_BYTES_MAX),
+            rate_limited: BTreeMap::new(),
         }
     }
 
@@ -140,7 +149,20 @@ impl Plan {
                     it.next_start = event.position;
                 }
             }),
+            Payload::JobStarted(body) if body.paced_until_us / 1_000 >= self.scope.before_ms => {
+                let pace = rows.tool_pace(&body.tool).map_err(rows_error)?;
+                if (pace.started_ms, pace.until_us) == (event.time_ms, body.paced_until_us) {
+                    self.rate_limited.entry(id.to_owned()).or_default();
+                }
+                Ok(())
+            }
             Payload::SessionDeleted(_) | Payload::SessionExpired(_) => {
+                if let Some(has_ended) = self.rate_limited.get_mut(id).filter(|_| is_old) {
+                    *has_ended = true;
+                    if self.scope.sessions.is_empty() {
+                        return Ok(());
+                    }
+                }
                 self.note_end(kind, id, event)
             }
             Payload::ProgramDeleted(_) | Payload::ProgramExpired(_)
@@ -149,10 +171,12 @@ impl Plan {
                 self.note_end(kind, id, event)
             }
             _ if kind == Kind::Call => {
-                let is_needed = !is_old || holds_key(event, rows)?;
+                let holds_key = holds_key(event, rows)?;
                 self.change(kind, id, |call: &mut Call| {
                     call.last = event.position;
-                    call.is_needed |= is_needed;
+                    call.has_start |= matches!(event.payload, Payload::CallStarted(_));
+                    let is_outside = call.has_start || session_of_call(&event.payload).is_empty();
+                    call.is_needed |= !is_old || (holds_key && is_outside);
                 })
             }
             _ => Ok(()),
@@ -211,6 +235,15 @@ impl Plan {
             }
         }
         Ok(false)
+    }
+
+    /// The sessions that ended before the cut, while their jobs still counted towards a rate limit.
+    pub(crate) fn rate_limited(&self) -> impl Iterator<Item = &String> {
+        let ended = self
+            .rate_limited
+            .iter()
+            .filter(|(_, has_ended)| **has_ended);
+        ended.map(|(id, _)| id)
     }
 
     /// Whether a session with this id is removed.

@@ -54,7 +54,7 @@ fn compared_rows<'a>(
     rows.filter(|row: &io::Result<(RowKey, _)>| match row {
         // With fewer answers outside of sessions, their epochs begin at other events. Each still stays for its minimum.
         Ok((RowKey::Request(session_id, ..), _)) => !session_id.is_empty(),
-        // A tool's last start may have been in a removed session.
+        // A tool's last start may have been in a removed session. The plan looks after the limits that are still in force.
         Ok((RowKey::Head | RowKey::Segment(_) | RowKey::ToolPace(_), _)) => false,
         _ => true,
     })

@@ -196,14 +196,15 @@ fn attempt(
     let state = StateStore::open(&node.dir)?;
     on_step(reason.map_or(Step::Opened, Step::Damaged), &state)?;
     let mut replay = |state: &StateStore, on_step: OnStep<'_>| {
-        let (mut restored, base, later) =
-            replay(source, node, options, (last, damage), state, on_step)?;
-        restored.removals = match &base {
-            _ if !earlier.is_empty() => earlier.clone(),
-            Some(base) => base.history.removals.clone(),
-            None => rewrite::removals_in(state)?,
-        };
-        Ok((restored, base, later))
+        replay(
+            source,
+            node,
+            options,
+            (last, damage),
+            &earlier,
+            state,
+            on_step,
+        )
     };
     let (mut restored, mut base, mut later) = match &options.remove {
         None => replay(&state, on_step)?,
@@ -292,10 +293,12 @@ fn replay(
     node: &FirstNode,
     options: &RestoreOptions,
     (last, damage): (u64, &mut Damage),
+    removals: &[Removal],
     state: &StateStore,
     on_step: OnStep<'_>,
 ) -> io::Result<(Restored, Option<Header>, Later)> {
     let (mut restored, mut base) = (Restored::default(), None);
+    restored.removals = removals.to_vec();
     let leaves_events =
         options.leaves_events && options.remove.is_none() && node.machine_version >= DROPS_SINCE;
     if let RestoreSource::Nodes(nodes) = source
@@ -317,7 +320,7 @@ fn replay(
             restored.lost = restored.gaps.last().map_or(0, |gap| gap.1);
         }
     }
-    load(source, last, damage, state, on_step)?;
+    load(source, last, removals, damage, state, on_step)?;
     let later = Later::find(source, state, options, on_step)?;
     if let RestoreSource::Nodes(nodes) = source {
         nodes.check_history(state)?;
@@ -342,6 +345,7 @@ fn check_version(node: &FirstNode, needed: u32, cluster: &str) -> io::Result<()>
 fn load(
     source: &RestoreSource,
     last: u64,
+    removals: &[Removal],
     damage: &mut Damage,
     state: &StateStore,
     on_step: OnStep<'_>,
@@ -357,6 +361,7 @@ fn load(
         if events.is_empty() {
             return Err(damaged(format_args!("event {} is missing", position + 1)));
         }
+        rewrite::check_covered(&events, removals)?;
         state.load(events)?;
         on_step(Step::Loaded(state.head().position), state)?;
     }

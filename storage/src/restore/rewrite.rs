@@ -12,9 +12,9 @@ use super::{BATCH_EVENTS, OnStep, RestoreSource, Step, comparison};
 use crate::codec::StoredEvent;
 use crate::error::{damaged, invalid_input, rows_error};
 use crate::identity::{DataDir, make_dir, now_ms};
-use crate::lineage::{History, utc};
-use crate::removal::{CUT_AGE_MIN_MS, Fate, Kind, Plan, Scope, removed_event};
-use crate::replay::decode;
+use crate::lineage::utc;
+use crate::removal::{CUT_AGE_MIN_MS, Fate, Kind, Plan, Scope, is_removed, removed_event};
+use crate::replay::{SpillMap, decode};
 use crate::state_store::StateStore;
 use crate::state_store::events::READ_BYTES;
 
@@ -22,6 +22,8 @@ use crate::state_store::events::READ_BYTES;
 const CACHE_BYTES: usize = 8 << 20;
 /// Maximum length of each list of sessions in a [`Rewrite`].
 const NAMES_MAX: usize = 20;
+/// Beyond this size, the ids of unfinished calls move to temporary files.
+const OPEN_CALLS_BYTES_MAX: usize = 4 << 20;
 
 /// What a restore has removed, and what it has kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +34,8 @@ pub struct Rewrite {
     pub removed: Removed,
     /// What stays, although it is from before the cut.
     pub kept: Kept,
+    /// The first ended sessions whose jobs still count towards a tool's rate limit. They are kept, unless the scope names them.
+    pub rate_limited_sessions: Vec<String>,
 }
 
 /// The numbers of removed things.
@@ -70,6 +74,8 @@ pub struct Kept {
     pub forks: Vec<String>,
     /// Events of any age that belong to no session, and are about calls of removed sessions.
     pub late_call_events: u64,
+    /// The first sessions that have the output of a call which began in a removed session with the same id.
+    pub sessions_with_late_calls: Vec<String>,
 }
 
 /// A session that still exists.
@@ -123,10 +129,18 @@ pub(super) fn check_cuts(removals: &[Removal], last: u64) -> io::Result<()> {
     }
 }
 
-/// The removals in a state that has all its events. Earlier releases omit them from the manifests that they write.
-pub(super) fn removals_in(state: &StateStore) -> io::Result<Vec<Removal>> {
-    let history = History::of(state.head().position, |position| state.event(position))?;
-    Ok(history.unwrap_or_default().removals)
+/// Refuse removed events that none of the source's records covers. The restored log would pass for untouched.
+pub(super) fn check_covered(events: &[StoredEvent], removals: &[Removal]) -> io::Result<()> {
+    let end = removals.iter().map(|it| it.old_size).max().unwrap_or(0);
+    let is_uncovered = |event: &&StoredEvent| event.position > end && is_removed(&event.bytes);
+    match events.iter().find(is_uncovered) {
+        None => Ok(()),
+        Some(event) => Err(invalid_input(format_args!(
+            "event {} was removed, but the source has no record of that; hint: use another backup, or the data \
+             directories of the nodes",
+            event.position
+        ))),
+    }
 }
 
 /// Explain an error about lost events, which an ordinary restore may get past.
@@ -180,7 +194,11 @@ pub(super) fn rewrite(
     for id in &scope.sessions {
         check_named(id, &plan, old)?;
     }
-    let mut result = Rewrite::default();
+    let mut result = Rewrite {
+        rate_limited_sessions: plan.rate_limited().take(NAMES_MAX).cloned().collect(),
+        ..Rewrite::default()
+    };
+    let mut open_calls = SpillMap::with_memory(OPEN_CALLS_BYTES_MAX);
     let removes_any = removes_any(old, &plan)?;
     for events in batches(old, old_size) {
         let events = events?;
@@ -192,6 +210,7 @@ pub(super) fn rewrite(
                 fate => fate,
             };
             result.count(&event, fate, &plan)?;
+            result.follow_call(&event, fate, &mut open_calls)?;
             let bytes = match fate {
                 Fate::Removed(_) => removed_event(&event),
                 _ => stored.bytes,
@@ -298,6 +317,28 @@ impl Rewrite {
             Fate::Late => &mut kept.late_call_events,
             Fate::Unaffected => return Ok(()),
         } += 1;
+        Ok(())
+    }
+
+    /// A call that outlives its session is journaled in the next one with that id, whose revisions must have no gaps.
+    /// `open` has the unfinished calls of removed sessions.
+    fn follow_call(&mut self, event: &Event, fate: Fate, open: &mut SpillMap) -> io::Result<()> {
+        let (call_id, is_open) = match &event.payload {
+            _ if event.session_id.is_empty() => return Ok(()),
+            Payload::CallStarted(body) => (&body.call_id, true),
+            Payload::CallChunksPut(body) => (&body.call_id, true),
+            Payload::CallEnded(body) => (&body.call_id, false),
+            _ => return Ok(()),
+        };
+        let (key, names) = (call_id.as_bytes(), &mut self.kept.sessions_with_late_calls);
+        if matches!(fate, Fate::Removed(_)) {
+            open.set(key.into(), is_open.then(|| b"open"[..].into()));
+        } else if names.len() < NAMES_MAX
+            && !names.contains(&event.session_id)
+            && open.get(key)?.is_some()
+        {
+            names.push(event.session_id.clone());
+        }
         Ok(())
     }
 }

@@ -247,6 +247,12 @@ impl StoppedNodes {
         self.latest().summary.chain.position
     }
 
+    /// Whether a Raft log has entries that none of them has applied, as after a kill.
+    pub fn have_unapplied_entries(&self) -> bool {
+        let applied = self.latest().summary.applied.last;
+        self.nodes.iter().any(|node| node.last() > applied)
+    }
+
     /// Whether none of them has received anything from a cluster.
     pub fn are_empty(&self) -> bool {
         let is_empty =

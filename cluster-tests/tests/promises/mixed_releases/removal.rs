@@ -78,6 +78,13 @@ async fn the_previous_release_refuses_only_a_rewritten_history() {
     for verdict in verdicts(&cluster, dir.path(), key) {
         assert_eq!(verdict["needs_newer_verifier"], true, "{verdict}");
     }
+    for backup in ["old-backup", "new-backup"] {
+        let mut command = Command::new(Release::previous().program);
+        command.args(["backup", text(&path(backup))]);
+        command.args(["--endpoints", &cluster.endpoints(&[1])]);
+        let refusal = fail(command, 2);
+        assert!(refusal.contains("was removed"), "{refusal}");
+    }
     cluster.succeed(&["backup", text(&path("new-backup"))]);
     cluster.node(1).stop();
     for source in [data, path("new-backup")] {

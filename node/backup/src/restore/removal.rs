@@ -91,6 +91,7 @@ impl<'a> RemovalReport<'a> {
             "record": self.rewrite.record,
             "removed": self.rewrite.removed,
             "kept": self.rewrite.kept,
+            "rate_limited_sessions": self.rewrite.rate_limited_sessions,
             "survives": Vec::from_iter(self.survivors()),
         })
     }
@@ -101,6 +102,7 @@ impl<'a> RemovalReport<'a> {
             record,
             removed,
             kept,
+            ..
         } = self.rewrite;
         let cut = without_fraction(&time(self.scope.before_ms));
         let verb = if self.is_dry_run {
@@ -182,8 +184,26 @@ impl<'a> RemovalReport<'a> {
         if kept.late_call_events > 0 {
             tell!(
                 notes,
-                "warning: calls of removed sessions remain in {} without a session, from after the cut or with a stored response\nhint: a later restore with --remove-before removes them",
+                "warning: calls of removed sessions remain in {} without a session, from after the cut or with a stored response\nhint: a later restore with --remove-before removes them, once they are before its cut and their responses are no longer stored",
                 counted(kept.late_call_events, "event")
+            );
+        }
+        if !kept.sessions_with_late_calls.is_empty() {
+            tell!(
+                notes,
+                "warning: these sessions keep the output of calls that began in removed sessions with the same ids: {}\nhint: to remove it, replace each with a fork of its current values, and remove it again",
+                some_of(&kept.sessions_with_late_calls)
+            );
+        }
+        if !self.rewrite.rate_limited_sessions.is_empty() {
+            let consequence = match self.scope.sessions.is_empty() {
+                true => "are kept, although they have ended",
+                false => "are removed all the same, so those tools may run again too early",
+            };
+            tell!(
+                notes,
+                "warning: sessions whose jobs still counted towards rate limits at the cut {consequence}: {}",
+                some_of(&self.rewrite.rate_limited_sessions)
             );
         }
         tell!(

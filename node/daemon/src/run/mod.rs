@@ -33,7 +33,7 @@ use snakepit_raft::{
     moved_copy,
 };
 use snakepit_report::terminal::{Keep, Stream};
-use snakepit_storage::identity::{DataLock, link_archive};
+use snakepit_storage::identity::{DataDir, DataLock, link_archive};
 use snakepit_storage::{Identity, LogStore, StateStore, loss};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -346,6 +346,7 @@ fn open_data_dir(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Sto
     }
     let identity =
         Identity::open_or_create(dir, settings.node.id, Some(&settings.node.cluster_id))?;
+    warn_about_old_segments(settings);
     link_archive(dir, &settings.audit.archive_dir)?;
     let cache_bytes = settings.limits.block_cache_bytes;
     let stores = Stores {
@@ -358,6 +359,21 @@ fn open_data_dir(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Sto
     let opener = snakepit_bucket::opener();
     stores.state.connect_archive(&settings.archive.url, opener);
     Ok((lock, identity, stores))
+}
+
+/// A new node can't know yet whether the segments in its archive have history that its cluster has removed.
+fn warn_about_old_segments(settings: &Settings) {
+    let folder = &settings.audit.archive_dir;
+    let mut files = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    if !DataDir::new(&settings.node.data_dir).archive().exists()
+        && files.any(|file| file.path().extension().is_some_and(|it| it == "segment"))
+    {
+        tracing::warn!(
+            folder = %folder.display(),
+            "audit.archive_dir has events from before this node's data directory; hint: if history was removed since, they still \
+             contain it, so delete them with the other old copies"
+        );
+    }
 }
 
 fn raft_options(settings: &Settings) -> RaftOptions {

@@ -164,14 +164,18 @@ impl Place {
 
     /// What `log verify` does. Returns the fault.
     pub async fn verify(&self, rewrite_of: Option<&Self>) -> Result<(), String> {
-        let mut checkpoint = None;
+        let mut rewrite = None;
         if let Some(old) = rewrite_of {
             let new = LogSource::open(self.path()).unwrap();
             let checked = verify_rewrite(&new, &[old.path().to_owned()], None, |_| {}).await;
-            checkpoint = Some(checked.map_err(|error| error.message)?.1);
+            rewrite = Some(checked.map_err(|error| error.message)?);
         }
         let mut nodes = stopped_nodes(&[self.path().to_owned()], |_| {}).unwrap();
-        verify_all(&mut nodes, checkpoint.as_ref(), None, |_| {}).await;
+        let checkpoint = rewrite.as_ref().map(|it| &it.checkpoint);
+        verify_all(&mut nodes, checkpoint, None, |_| {}).await;
+        if let Some(rewrite) = &rewrite {
+            rewrite.add_to(&mut nodes[0]);
+        }
         nodes
             .remove(0)
             .fault

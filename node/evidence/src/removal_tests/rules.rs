@@ -303,7 +303,7 @@ async fn a_rewrite_of_a_killed_node_is_checked_against_its_raft_log_and_its_chec
         let origin = String::new();
         let (checkpoint, old) = (Checkpoint { origin, size, root }, [old.path().to_owned()]);
         match verify_rewrite(&source, &old, Some(&checkpoint), |_| {}).await {
-            Ok((record, _)) => assert_eq!((record.events, expected), (2, "")),
+            Ok(verified) => assert_eq!((verified.record.events, expected), (2, "")),
             Err(error) => assert!(
                 !expected.is_empty() && error.message.contains(expected),
                 "{error}"
@@ -313,12 +313,107 @@ async fn a_rewrite_of_a_killed_node_is_checked_against_its_raft_log_and_its_chec
 }
 
 #[test]
-fn a_restore_repeats_a_record_that_the_manifest_of_an_earlier_release_lacks() {
+fn a_restore_refuses_removed_events_without_a_record() {
     let old = Place::new_node();
     old.run(|state| accept(state, 1_000, [create("gone", TTL_MS, ""), delete("gone")]));
     let new = old.restore(None, scope(&[])).unwrap().0;
     let mut history = new.history();
-    let removals = std::mem::take(&mut history.removals);
-    let restored = Place::backup(&new.log(), &history).restore(None, None);
-    assert_eq!(restored.unwrap().0.read().removals().unwrap(), removals);
+    history.removals.clear();
+    let backup = Place::backup(&new.log(), &history);
+    for until in [None, Some(1)] {
+        let error = backup.restore(until, None).err().unwrap().to_string();
+        assert!(error.contains("event 1 was removed, but"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn the_verifier_rejects_invented_records_and_a_cut_in_the_future() {
+    let old = Place::new_node();
+    old.run(|state| accept(state, 1_000, [create("gone", TTL_MS, ""), delete("gone")]));
+    let new = old.restore(None, scope(&[])).unwrap().0;
+    let record = new.history().removals.remove(0);
+    let future = Removal {
+        before_ms: u64::MAX / 2,
+        time_ms: u64::MAX,
+        ..record.clone()
+    };
+    for (removals, expected) in [
+        (vec![record; 2], "earlier removals"),
+        (vec![future], "too close"),
+    ] {
+        let (mut log, mut history, mut event) = (new.log(), new.history(), new.events().remove(2));
+        if let Payload::ClusterRestored(body) = &mut event.payload {
+            body.removals.clone_from(&removals);
+        }
+        (log[2], history.removals) = (snakepit_proto::events::encode(event), removals);
+        let fault = Place::backup(&log, &history)
+            .verify(Some(&old))
+            .await
+            .unwrap_err();
+        assert!(fault.contains(expected), "{fault}");
+    }
+}
+
+#[tokio::test]
+async fn later_events_of_the_old_log_are_a_fault_unless_the_restore_left_them_out() {
+    let old = Place::new_node();
+    old.run(|state| accept(state, 1_000, [create("gone", TTL_MS, ""), delete("gone")]));
+    let unaware = old.restore(None, scope(&[])).unwrap().0;
+    old.run(|state| accept(state, 1_000, [create("later", TTL_MS, "")]));
+    let fault = unaware.verify(Some(&old)).await.unwrap_err();
+    assert!(fault.contains("lacks 1 later event"), "{fault}");
+    let earlier = old.restore(Some(2), scope(&[])).unwrap().0;
+    earlier.verify(Some(&old)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_call_that_outlives_its_session_is_removed_or_named() {
+    let start = |id: &str| {
+        Body::StartCall(StartCall {
+            session_id: id.into(),
+            of_session: id.into(),
+            call_id: id.into(),
+            tool: "t".into(),
+            ..StartCall::default()
+        })
+    };
+    let end = |session_id: &str, id: &str| {
+        Body::EndCall(EndCall {
+            session_id: session_id.into(),
+            of_session: id.into(),
+            call_id: id.into(),
+            tool: "t".into(),
+            outcome: "ok".into(),
+            idempotency_key: "key".into(),
+            ..EndCall::default()
+        })
+    };
+    let old = Place::new_node();
+    old.run(|state| {
+        for id in ["gone", "reused"] {
+            accept(
+                state,
+                1_000,
+                [create(id, TTL_MS, ""), start(id), delete(id)],
+            );
+        }
+        accept(
+            state,
+            1_000,
+            [
+                end("", "gone"),
+                create("reused", TTL_MS, ""),
+                end("reused", "reused"),
+            ],
+        );
+    });
+    for sessions in [&[][..], &["gone", "reused"]] {
+        let (new, restored) = old.restore(None, scope(sessions)).unwrap();
+        assert_eq!(new.events().iter().position(|it| !is_removed(it)), Some(7));
+        assert_eq!(
+            restored.rewrite.unwrap().kept.sessions_with_late_calls,
+            ["reused"]
+        );
+        new.verify(Some(&old)).await.unwrap();
+    }
 }

@@ -21,25 +21,57 @@ use snakepit_storage::temporary::SpaceLimit;
 use snakepit_storage::{Replay, StoredEvent};
 use tempfile::TempDir;
 
+use super::NodeLog;
 use crate::checkpoint::Checkpoint;
 use crate::source::{self, Events, LogSource, for_replay};
 
+/// The data directory in the folder of a temporary copy.
+const COPY_DIR: &str = "data";
+
+/// A removal that follows the rules.
+#[derive(Debug)]
+pub struct VerifiedRewrite {
+    /// Its record.
+    pub record: Removal,
+    /// A checkpoint of the checked events, which the new nodes still have to match.
+    pub checkpoint: Checkpoint,
+    /// Number of later events of the old log that the new one lacks.
+    lacking: u64,
+    /// Whether the restore has recorded that it left out the end of its source.
+    is_deliberate: bool,
+}
+
+impl VerifiedRewrite {
+    /// Add the result to that of a new node. It is faulty if the restore has lost events unknowingly.
+    pub fn add_to(&self, node: &mut NodeLog) {
+        node.lacking_events = self.lacking;
+        if self.lacking > 0 && !self.is_deliberate {
+            let lacking = counted(self.lacking, "later event");
+            node.fault.get_or_insert(failed!(
+                "it lacks {lacking} of the old log, so writes were lost: keep the old copies, and restore again from all old data directories"
+            ));
+        }
+    }
+}
+
 /// Check the last removal of `new`. `old` is its source: a backup, or the directories of stopped nodes. `checkpoint` is one
-/// of the old log. Returns the record, and a checkpoint of the checked events, which the new nodes still have to match.
+/// of the old log.
 pub async fn verify_rewrite(
     new: &LogSource,
     old: &[PathBuf],
     checkpoint: Option<&Checkpoint>,
     notes: Notes,
-) -> Result<(Removal, Checkpoint)> {
+) -> Result<VerifiedRewrite> {
     let head = new.tree_head(0).await?;
     let Some((record, earlier)) = head.removals.split_last() else {
         return Err(failed!("the new log has no record of a removal")
             .hint("pass the rewritten log with --dir, and its source with --rewrite-of"));
     };
     let left_out = check_record(new, &head.removals).await?;
-    let (old, copy) = open_old(old, record.old_size).await?;
-    let old_size = old.tree_head(0).await?.size;
+    let (old, old_size, _copy) = open_old(old, record.old_size).await?;
+    if old.tree_head(0).await?.removals != earlier {
+        return Err(other_removals());
+    }
     if let Some(size) = checkpoint
         .map(|it| it.size)
         .filter(|it| *it > record.old_size)
@@ -60,27 +92,37 @@ pub async fn verify_rewrite(
     let plan = logs.plan(scope, &replay).await?;
     drop(replay);
     let root = logs.compare(&plan).await?;
-    // A copy ends with the events of its own restore.
-    let lacking = match copy {
-        None => left_out.max(old_size - record.old_size),
-        Some(_) => left_out,
-    };
-    if lacking > 0 {
+    let (lacking, is_deliberate) = (left_out.max(old_size - record.old_size), left_out > 0);
+    if is_deliberate {
         let lacking = counted(lacking, "later event");
         tell!(
             notes,
-            "warning: the new log lacks {lacking} of the old one, because it was restored from an earlier point"
+            "warning: the new log lacks {lacking} of the old one, because it was restored to an earlier point"
         );
     }
     let (origin, size) = (head.origin, record.old_size + 1);
-    Ok((record.clone(), Checkpoint { origin, size, root }))
+    Ok(VerifiedRewrite {
+        record: record.clone(),
+        checkpoint: Checkpoint { origin, size, root },
+        lacking,
+        is_deliberate,
+    })
+}
+
+fn other_removals() -> Error {
+    failed!("the earlier removals of the new log are not those of the old one")
+        .hint("pass the source of the last rewrite with --rewrite-of")
 }
 
 /// Check that the log itself has the records that its node or manifest names. Returns how many events the restore left out.
 async fn check_record(new: &LogSource, removals: &[Removal]) -> Result<u64> {
     let record = &removals[removals.len() - 1];
-    if record.before_ms > record.time_ms.saturating_sub(CUT_AGE_MIN_MS) {
-        return Err(failed!("the recorded cut is too close to the removal"));
+    let latest_cut_ms = Scope::of_sessions(BTreeSet::new()).before_ms;
+    if record.before_ms > latest_cut_ms.min(record.time_ms.saturating_sub(CUT_AGE_MIN_MS)) {
+        return Err(
+            failed!("the recorded cut is too close to the removal, or to the present")
+                .hint("check the clock of this machine"),
+        );
     }
     let position = record.old_size.saturating_add(1);
     let mut events = new.events(EventQuery::range(position, position))?;
@@ -93,44 +135,49 @@ async fn check_record(new: &LogSource, removals: &[Removal]) -> Result<u64> {
     }
 }
 
-/// The old log, with at least `size` events. Killed nodes have their last ones only as entries of the Raft log, so these are
-/// restored into a temporary directory.
-async fn open_old(paths: &[PathBuf], size: u64) -> Result<(LogSource, Option<TempDir>)> {
-    let mut dirs = Vec::new();
-    let mut longest = 0;
+/// The longest of the old logs and its number of events, which is at least `size`. Killed nodes have their last events only as
+/// entries of the Raft log, so these are restored into a temporary directory.
+async fn open_old(paths: &[PathBuf], size: u64) -> Result<(LogSource, u64, Option<TempDir>)> {
+    let (mut backups, mut nodes) = (Vec::new(), Vec::new());
     for path in paths {
         match is_backup(path) {
-            true => dirs.push(path.clone()),
-            false => dirs.extend(source::data_dirs(path)?),
+            true => backups.push(path.clone()),
+            false => nodes.extend(source::data_dirs(path)?),
         }
     }
-    for dir in &dirs {
-        let source = LogSource::open(dir)?;
-        longest = longest.max(source.tree_head(0).await?.size);
-        if longest >= size {
-            return Ok((source, None));
+    let (mut longest, mut path, mut copy) = (0, PathBuf::new(), None);
+    for dir in nodes.iter().chain(&backups) {
+        let events = LogSource::open(dir)?.tree_head(0).await?.size;
+        if events > longest {
+            (longest, path) = (events, dir.clone());
         }
     }
-    if !dirs.iter().any(|dir| is_backup(dir)) {
-        let copy = tempfile::tempdir().map_err(Error::failed)?;
-        let dir = copy.path().join("data");
-        let target = dir.clone();
-        longest = source::blocking(move || restore_copy(&dirs, target)).await?;
-        if longest >= size {
-            return Ok((LogSource::open(&dir)?, Some(copy)));
-        }
+    if !nodes.is_empty()
+        && let Some((events, folder)) = source::blocking(move || restore_copy(&nodes)).await?
+        && events > longest
+    {
+        (longest, path) = (events, folder.path().join(COPY_DIR));
+        copy = Some(folder);
     }
-    Err(failed!("the old log has only {longest} events, but the rewritten one had {size}").hint(
-        "pass the same sources as to the restore; a backup lacks the events that were written after it",
-    ))
+    if longest < size.max(1) {
+        return Err(failed!("the old log has only {longest} events, but the rewritten one had {size}").hint(
+            "pass the same sources as to the restore; a backup lacks the events that were written after it",
+        ));
+    }
+    Ok((LogSource::open(&path)?, longest, copy))
 }
 
-fn restore_copy(dirs: &[PathBuf], dir: PathBuf) -> std::io::Result<u64> {
+/// Returns the number of restored events, and the folder of the copy; `None` if the nodes have applied all their entries.
+fn restore_copy(dirs: &[PathBuf]) -> std::io::Result<Option<(u64, TempDir)>> {
     let opener: Opener = Arc::new(open_for_command);
-    let source = RestoreSource::Nodes(StoppedNodes::open(dirs)?.with_opener(&opener));
-    let space = SpaceLimit::of(dir.parent().unwrap_or(&dir));
+    let nodes = StoppedNodes::open(dirs)?.with_opener(&opener);
+    if !nodes.have_unapplied_entries() {
+        return Ok(None);
+    }
+    let (source, folder) = (RestoreSource::Nodes(nodes), tempfile::tempdir()?);
+    let space = SpaceLimit::of(folder.path());
     let node = FirstNode {
-        dir,
+        dir: folder.path().join(COPY_DIR),
         cluster_id: source.cluster_id().to_owned(),
         id: 1,
         address: Default::default(),
@@ -140,7 +187,8 @@ fn restore_copy(dirs: &[PathBuf], dir: PathBuf) -> std::io::Result<u64> {
         purpose: Purpose::Copy,
         ..RestoreOptions::default()
     };
-    Ok(restore(&source, &node, options, &mut |_, _| space.check())?.events)
+    let restored = restore(&source, &node, options, &mut |_, _| space.check())?;
+    Ok(Some((restored.events, folder)))
 }
 
 /// Both logs, up to the record.
@@ -181,10 +229,7 @@ impl Logs<'_> {
             }
             if matches!(&event.payload, Payload::ClusterRestored(body) if !earlier.starts_with(&body.removals))
             {
-                return Err(
-                    failed!("the new log does not repeat the removals of the old one")
-                        .hint("pass the source of the last rewrite with --rewrite-of"),
-                );
+                return Err(other_removals());
             }
             if let Some(new) = &mut new
                 && next(new, position).await?.bytes == removed_event(&event)

@@ -136,7 +136,7 @@ class _Reader:
         self._jobs = jobs
         self._tree = Tree(manifest.first - 1, manifest.frontier)
         self._hash = manifest.previous_hash
-        self.coverage = Coverage(manifest.removals)
+        self.coverage = Coverage(manifest.removals, signed_to)
         # Checkpoints that were not compared yet, by size.
         self._expected: dict[int, list[ExpectedCheckpoint]] = {}
         for item in expected:
@@ -207,7 +207,7 @@ class _Reader:
             self._add(position, data, shown_hash)
             if is_removed:
                 self.coverage.add_removed(position)
-            if removals:
+            if removals is not None:
                 self.coverage.add_records(position, removals)
             if unknown:
                 # A newer release would name a newer format, so only a signature can vouch for this field.

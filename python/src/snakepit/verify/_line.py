@@ -36,7 +36,7 @@ class Event(NamedTuple):
     shown_hash: str
     unknown: str = ""
     is_removed: bool = False
-    # The records in a `ClusterRestored`.
+    # The records in a `ClusterRestored`; None for other events.
     removals: Json = None
 
 
@@ -78,7 +78,8 @@ def _read(line: bytes, position: int, form: Form) -> Event:
     expected = {**form.show(event, fields), hash_name: shown_hash, bytes_name: encoded}
     if expected != fields:
         raise Fault(difference(expected, fields))
-    removals = cast("dict[str, Json]", event["change"]).get("removals")
+    change = cast("dict[str, Json]", event["change"])
+    removals = change.get("removals", []) if event["event"] == "ClusterRestored" else None
     return Event(data, shown_hash, "", event["event"] == "EventRemoved", removals)
 
 

@@ -57,32 +57,48 @@ def _read_one(record: Json, label: str) -> Removal:
 
 
 class Coverage:
-    """Checks that the manifest's records account for all removed events, and agree with those in the log."""
+    """Checks that a record in the log accounts for all removed events. No signature covers the manifest's."""
 
-    def __init__(self, claimed: tuple[Removal, ...]) -> None:
+    def __init__(self, claimed: tuple[Removal, ...], signed_to: int) -> None:
         self._claimed = claimed
+        self._signed_to = signed_to
         self._events_max = sum(removal.events for removal in claimed)
         self._position_max = max((removal.old_size for removal in claimed), default=0)
         self._count = 0
-        # The last removed event so far that no logged record accounts for; 0 if there is none.
+        # The number of records in the last `ClusterRestored`.
+        self._logged = 0
+        # The first removed event that no logged record accounts for; 0 if there is none.
         self._unrecorded = 0
 
     def add_removed(self, position: int) -> None:
         """Count an `EventRemoved`. Raises Fault."""
         self._count += 1
-        self._unrecorded = position
+        self._unrecorded = self._unrecorded or position
         if self._count > self._events_max or position > self._position_max:
             raise Fault("it was removed, but no record of a removal covers it", _NO_RECORD, position)
 
     def add_records(self, position: int, records: Json) -> None:
-        """Take the removals of a `ClusterRestored`. Raises Fault."""
-        logged = read(records, "the event")
+        """Take the removals of a `ClusterRestored`, which may be an empty list. Raises Fault."""
+        logged = read(records, "the event") if records else ()
         if logged != self._claimed[: len(logged)]:
             raise Fault("it records a removal that the manifest doesn't have", position=position)
-        if logged == self._claimed:
+        if len(logged) < self._logged:
+            raise Fault("it does not repeat the records of earlier removals", _NO_RECORD, position)
+        self._logged = len(logged)
+        # Anybody could have appended a record after the signed events.
+        if logged == self._claimed and not self._unrecorded <= self._signed_to < position:
             self._unrecorded = 0
 
     def finish(self, last: int) -> None:
-        """Only an export that ends before the rewrite has to rely on its manifest. Raises Fault."""
-        if self._unrecorded and last > self._position_max:
+        """Fail unless all removed events have their record. Raises Fault."""
+        if not self._unrecorded:
+            return
+        if self._unrecorded <= self._signed_to:
+            last = self._signed_to
+        if last > self._position_max:
             raise Fault("it was removed, but the log has no record of that", _NO_RECORD, self._unrecorded)
+        raise Fault(
+            "it was removed, but the export or its checkpoint ends before the record of that",
+            f"get both up to event {self._position_max + 1} or later; until then, this may be tampering",
+            self._unrecorded,
+        )

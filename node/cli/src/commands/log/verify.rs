@@ -63,6 +63,8 @@ const COLUMNS: &[Column<NodeLog>] = &[
 
 /// Only logs with removed history have this field.
 const REMOVALS: Column<NodeLog> = ("", "removals", |n| Cell::json(json!(n.removals)));
+/// Only with `--rewrite-of`.
+const LACKING: Column<NodeLog> = ("", "lacking_events", |n| Cell::json(n.lacking_events));
 
 pub(super) async fn run(context: &Context, args: &Args) -> Result {
     if let Some(export) = &args.export {
@@ -80,7 +82,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     if !args.rewrite_of.is_empty() {
         let new = context.events_in(args.dir.first().map(PathBuf::as_path))?;
         let checked = verify_rewrite(&new, &args.rewrite_of, checkpoint.as_ref(), print_note);
-        (rewrite, checkpoint) = Some(checked.await?).unzip();
+        checkpoint = Some(rewrite.insert(checked.await?).checkpoint.clone());
     }
     let mut nodes = match args.dir.is_empty() {
         true => {
@@ -91,13 +93,20 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     };
     let since = args.since.map(|since| since.0);
     verify_all(&mut nodes, checkpoint.as_ref(), since, print_note).await;
+    if let Some(rewrite) = &rewrite {
+        nodes.iter_mut().for_each(|node| rewrite.add_to(node));
+    }
     for NodeLog { name, base, .. } in &nodes {
         if *base > 0 && !context.is_json() {
             note!("{name}: the replay began at the base of event {base}");
         }
     }
     let rewritten = nodes.iter().find(|node| !node.removals.is_empty());
-    let columns = [COLUMNS, rewritten.map(|_| REMOVALS).as_slice()].concat();
+    let (removals, lacking) = (
+        rewritten.map(|_| REMOVALS),
+        rewrite.as_ref().map(|_| LACKING),
+    );
+    let columns = [COLUMNS, removals.as_slice(), lacking.as_slice()].concat();
     context.table(&columns, &nodes)?;
     for record in rewritten.iter().flat_map(|node| &node.removals) {
         note!(
@@ -127,7 +136,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         return Err(Error::silent(FAILED));
     }
     if unreachable.is_empty() {
-        if let Some(record) = rewrite {
+        if let Some(record) = rewrite.map(|it| it.record) {
             note!(
                 "the last removal follows the rules, and the other {} events are identical in both logs\nhint: keep a new checkpoint from `snakepit log checkpoint`",
                 record.old_size - record.events

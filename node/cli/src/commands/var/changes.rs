@@ -7,6 +7,7 @@ use snakepit_client::{ChangeCause, HistoryEntry, Job, Update, WatchQuery};
 use super::{COLUMNS, Named, SessionArg};
 use crate::input::signals::stopped;
 use crate::output::{Cell, Column, columns, difference, object, titled};
+use crate::shared::missing_session;
 use crate::{Context, Error, Result, note};
 
 /// Maximum number of versions in one request.
@@ -168,6 +169,7 @@ pub(super) async fn history(context: &Context, args: &History) -> Result {
         let remaining = args.limit - entries.len() as u32;
         let limit = remaining.min(PAGE_SIZE);
         let page = client.variable_history(&session.id, name, limit, before);
+        let page = missing_session::explain(&client, page.await, &session.id);
         let page = page.await?.value;
         entries.extend(page.entries);
         before = page.next_before;

@@ -21,6 +21,13 @@ pub(crate) async fn checkpoint(
     let read_head =
         |state: &StateStore, size| Ok((state.log_head(size)?, state.removals()?.to_vec()));
     let (_, (head, removals)) = read(&scope, request.size, read_head).await?;
+    // Backups and exports begin here, and those of earlier releases would pass for an untouched log.
+    if let Some(remark) = removal::remark(&removals).filter(|_| !request.knows_removals) {
+        return Err(Failure::Invalid(format!(
+            "{remark}, and this client cannot record that in a backup or an export; hint: use Snakepit 0.10.0 or later, or \
+             set knows_removals in the request"
+        )));
+    }
     let replica = &scope.node.replica;
     let checkpoint = Checkpoint {
         origin: origin(&replica.settings.node.cluster_id),

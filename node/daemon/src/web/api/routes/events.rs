@@ -169,7 +169,7 @@ pub(super) async fn list(
         let replica = &scope.node.replica;
         replica.barrier(&scope.context).await?;
         let cut = replica.read_blocking(|state| {
-            let removals = state.history()?.into_iter().flat_map(|it| &it.removals);
+            let removals = state.removals()?.iter();
             Ok(removals.map(|removal| removal.before_ms).max())
         });
         let cut_ms = cut.await?;

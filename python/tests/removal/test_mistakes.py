@@ -1,0 +1,63 @@
+"""What a removal could silently get wrong: lost writes, reset rate limits, and old segments."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.jobs.nodes import pool_of
+from tests.removal import shop_tools
+from tests.removal.sites import Site
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import WAIT_S, wait_until
+
+pytestmark = needs_nodes
+
+
+def test_the_check_finds_writes_that_a_lagging_source_lacked(site: Site) -> None:
+    site.found("old", 3)
+    with site.connect() as client:
+        client.create_session("gone").delete_session()
+        site.json("log", "verify")
+        site.nodes[2].kill()
+        kept = client.create_session("kept")
+        kept["x"] = 1
+    *others, lagging = site.stop()
+    new = site.prepare("new")
+    site.json("restore", lagging, "--remove-before", "10m", "--config", new.settings)
+    for sources in ([lagging, *others], [*others, lagging]):
+        options = [f"--rewrite-of={source}" for source in sources]
+        done = site.run("log", "verify", "--dir", new.data, *options, "-o", "json", code=1)
+        [result] = json.loads(done.stdout)
+        assert not result["ok"]
+        assert result["lacking_events"] >= 2
+
+
+def test_a_policy_keeps_the_session_that_a_rate_limit_depends_on(site: Site) -> None:
+    site.found("old")
+    with site.connect() as client:
+        client.put_pool("shop", pool_of(shop_tools, 1))
+        paced = client.create_session("paced")
+        paced.submit("hourly").result(WAIT_S)
+        paced.delete_session()
+        client.create_session("gone").delete_session()
+    [old] = site.stop()
+    assert "too early" in site.text("restore", old, "--remove-session", "paced", "--dry-run")
+    removal = site.json("restore", old, "--remove-before", "10m", "--dry-run")["removal"]
+    assert (removal["rate_limited_sessions"], removal["removed"]["sessions"]) == (["paced"], 1)
+    site.clock.advance(3600)
+    removal = site.json("restore", old, "--remove-before", "10m", "--dry-run")["removal"]
+    assert (removal["rate_limited_sessions"], removal["removed"]["sessions"]) == ([], 2)
+
+
+def test_a_new_node_warns_about_old_segments(site: Site, capfd: pytest.CaptureFixture[str]) -> None:
+    site.set(SNAKEPIT_AUDIT__ARCHIVE_DIR=str(site.folder / "segments"))
+    site.found("old")
+    site.json("session", "create", "gone")
+    site.json("log", "archive", "--through", 1)
+    wait_until(lambda: any((site.folder / "segments").glob("*.segment")))
+    site.stop()
+    assert "has events from before" not in "".join(capfd.readouterr())
+    site.found("new")
+    assert "has events from before" in "".join(capfd.readouterr())

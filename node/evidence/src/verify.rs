@@ -95,6 +95,8 @@ pub struct NodeLog {
     pub removals: Vec<Removal>,
     /// Number of events at the end of the log before the last removal that this one lacks, if the two were compared.
     pub lacking_events: u64,
+    /// The ids that this removal has named, if the two were compared.
+    pub removed_sessions: Vec<String>,
 }
 
 /// Read a checkpoint that one of the `keys` has signed. Each is the text of a public key, or the path of a file with it.

@@ -1,5 +1,6 @@
 //! The settings file of each node.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -36,6 +37,28 @@ pub fn keep_changed(layout: &Layout, record: &Record) -> Result<Vec<PathBuf>> {
         }
     }
     Ok(copies)
+}
+
+/// The names of the settings that the user has added or changed in the nodes' files, such as `archive.url`.
+pub fn edited(layout: &Layout, record: &Record) -> Result<BTreeSet<String>> {
+    let parse = |text: String| text.parse::<toml::Table>().unwrap_or_default();
+    let mut names = BTreeSet::new();
+    for node in &record.nodes {
+        let text = fs::read_to_string(layout.settings(node.id)).unwrap_or_default();
+        let actual = parse(with_new_paths(&text, layout, node.id).unwrap_or(text));
+        let written = parse(render(layout, record, node)?);
+        for (section, values) in &actual {
+            if values.is_array() && written.get(section) != Some(values) {
+                names.insert(format!("[[{section}]]"));
+            }
+            for (key, value) in values.as_table().into_iter().flatten() {
+                if written.get(section).and_then(|it| it.get(key)) != Some(value) {
+                    names.insert(format!("{section}.{key}"));
+                }
+            }
+        }
+    }
+    Ok(names)
 }
 
 /// Write the settings of one node.

@@ -143,11 +143,12 @@ impl From<ClientError> for Error {
     }
 }
 
-/// Lowercase the first letter, unless the message starts with a name such as `TLS` or `KeyError`, or with a traceback.
+/// Lowercase the first letter, unless the message starts with a name such as `TLS` or `KeyError`, a path or a traceback.
 fn lower_first(text: &str) -> String {
     let mut letters = text.chars();
     let mut word = text.chars().skip(1).take_while(|it| it.is_alphanumeric());
-    let is_name = word.any(char::is_uppercase) || text.starts_with("Traceback (");
+    let is_path = text.split(' ').next().is_some_and(|it| it.contains('/'));
+    let is_name = word.any(char::is_uppercase) || is_path || text.starts_with("Traceback (");
     match (letters.next(), letters.next()) {
         (Some(first), Some(_)) if first.is_uppercase() && !is_name => {
             first.to_lowercase().chain(text.chars().skip(1)).collect()

@@ -182,6 +182,9 @@ mod tests {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
             let name = path.to_string_lossy();
+            if name.ends_with("_tests") {
+                continue;
+            }
             if path.is_dir() {
                 find_writes(&path, found);
             } else if name.ends_with(".rs")

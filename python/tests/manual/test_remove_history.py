@@ -79,6 +79,19 @@ def test_one_machine(
         reader.type(block.text)
 
 
+def test_cluster_up_names_what_it_does_not_copy(network: Network, long_ago: dict[str, str]) -> None:
+    machine = network.add("machine", "10.0.0.1")
+    machine.run("snakepit cluster up --dir first --nodes 1 --detach", environment=long_ago)
+    machine.run("snakepit pool add shop --adapter snakepit.demo --size 0")
+    machine.run("snakepit cluster down --dir first; mv first Old")
+    machine.run(r"printf '[limits]\nbatch_variables_max = 7\n' >> Old/node-1/node.toml")
+    up = "snakepit cluster up --dir first --from Old --detach"
+    machine.run(f"! {up} --remove-session typo && test ! -e first")
+    output = machine.run(f"{up} {POLICY} --workers 0 2>&1")
+    assert "were not copied: limits.batch_variables_max\n" in output
+    assert "has removed these pools: shop\n" in output
+
+
 @OPTIONS
 @examples_of(PAGE, "With systemd")
 def test_three_servers(

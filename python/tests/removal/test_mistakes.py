@@ -1,4 +1,4 @@
-"""What a removal could silently get wrong: lost writes, reset rate limits, and old segments."""
+"""What a removal could silently get wrong: lost writes, reset rate limits, and copies that stay."""
 
 from __future__ import annotations
 
@@ -61,3 +61,23 @@ def test_a_new_node_warns_about_old_segments(site: Site, capfd: pytest.CaptureFi
     assert "has events from before" not in "".join(capfd.readouterr())
     site.found("new")
     assert "has events from before" in "".join(capfd.readouterr())
+
+
+def test_an_incident_names_all_copies_and_remembers_the_removal(site: Site) -> None:
+    site.found("old")
+    site.json("session", "create", "source")
+    for original, copy in [("source", "first"), ("first", "second")]:
+        site.json("session", "fork", original, "--at", "0s", "--as", copy)
+        site.json("session", "rm", original)
+    (site.folder / "checkpoint").write_text(site.run("log", "checkpoint").stdout)
+    [old] = site.stop()
+    kept = site.restore("new", old, "--remove-session", "source")["removal"]["kept"]
+    assert (kept["forks"], kept["ended_forks"]) == (["second"], ["first"])
+    [checked] = site.json("log", "verify", "--rewrite-of", old)
+    assert checked["removed_sessions"] == ["source"]
+
+    [new] = site.stop()
+    assert "already" in site.text("restore", new, "--remove-session", "source", "--dry-run", code=1)
+    site.restore("newer", new, "--remove-session", "first")
+    options = ["--rewrite-of", new, "--checkpoint", "checkpoint", "--key", site.key]
+    assert "from after that removal" in site.text("log", "verify", *options, code=1)

@@ -137,6 +137,8 @@ pub struct Restored {
     pub unread: Vec<String>,
     /// The subjects whose keys were not found. Set by the caller, who provides the keys.
     pub without_keys: Vec<String>,
+    /// The names of the pools that `without_pools` has removed.
+    pub removed_pools: Vec<String>,
     /// What was removed, if that was requested.
     pub rewrite: Option<Rewrite>,
     /// All removals of old history, including those that the source has had.
@@ -236,7 +238,10 @@ fn attempt(
     (restored.events, restored.time_ms) = (head.position, head.time_ms);
     restored.sessions = head.sessions;
     restored.open_jobs = count_open_jobs(&state)?;
-    if !options.without_pools {
+    if options.without_pools {
+        let pools = state.with_view(|view| view.list_pools())?.into_iter();
+        restored.removed_pools = pools.map(|pool| pool.name).collect();
+    } else {
         restored.schedules = count_schedules(&state)?;
     }
     if restored.schedules > 0 {
@@ -269,7 +274,7 @@ fn attempt(
         },
         machine_version,
         random: uuid::Uuid::new_v4().as_u64_pair().1,
-        commands: first_commands(options, &restored, &state)?,
+        commands: first_commands(&restored, &state)?,
     };
     let log = LogStore::open(&node.dir)?;
     founding.write(&state, &log, |step| {
@@ -458,11 +463,7 @@ fn append(state: &StateStore, node: u64, payloads: Vec<Payload>) -> io::Result<(
 }
 
 /// The first commands of the restored cluster.
-fn first_commands(
-    options: &RestoreOptions,
-    restored: &Restored,
-    state: &StateStore,
-) -> io::Result<Vec<Body>> {
+fn first_commands(restored: &Restored, state: &StateStore) -> io::Result<Vec<Body>> {
     let mut commands = Vec::new();
     // Nobody waits for these rollouts, and the old cluster may have dropped them.
     for (pool, releases) in &state.rows().releases().map_err(rows_error)?.pools {
@@ -475,10 +476,8 @@ fn first_commands(
             })
         }));
     }
-    if options.without_pools {
-        let pools = state.with_view(|view| view.list_pools())?.into_iter();
-        commands.extend(pools.map(|pool| Body::RemovePool(RemovePool { name: pool.name })));
-    }
+    let pools = restored.removed_pools.iter().cloned();
+    commands.extend(pools.map(|name| Body::RemovePool(RemovePool { name })));
     // The old cluster may have run them since, and a copy must have no effects outside.
     if restored.open_jobs > 0 || restored.schedules > 0 {
         commands.push(Body::PauseJobs(PauseJobs {

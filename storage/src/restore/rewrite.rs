@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use serde::Serialize;
-use snakepit_machine::{Event, Payload, Removal, RowsExt as _};
+use snakepit_machine::{Event, Payload, Removal, Rows, RowsExt as _};
 use snakepit_proto::files::file_error;
 use snakepit_proto::hex;
 
@@ -22,8 +22,8 @@ use crate::state_store::events::READ_BYTES;
 const CACHE_BYTES: usize = 8 << 20;
 /// Maximum length of each list of sessions in a [`Rewrite`].
 const NAMES_MAX: usize = 20;
-/// Beyond this size, the ids of unfinished calls move to temporary files.
-const OPEN_CALLS_BYTES_MAX: usize = 4 << 20;
+/// Beyond this size, the ids of unfinished calls, or those of forks, move to temporary files.
+const IDS_BYTES_MAX: usize = 4 << 20;
 
 /// What a restore has removed, and what it has kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,8 +70,10 @@ pub struct Kept {
     pub program_events: u64,
     /// Events about pools, releases, users, subjects and nodes.
     pub cluster_events: u64,
-    /// The first sessions that were copied from the id of a removed one.
+    /// The first existing sessions that were copied from the id of a removed one, directly or through other copies.
     pub forks: Vec<String>,
+    /// The same for sessions that have ended, but whose events stay.
+    pub ended_forks: Vec<String>,
     /// Events of any age that belong to no session, and are about calls of removed sessions.
     pub late_call_events: u64,
     /// The first sessions that have the output of a call which began in a removed session with the same id.
@@ -192,13 +194,14 @@ pub(super) fn rewrite(
         on_step(Step::Scanned(position), new)?;
     }
     for id in &scope.sessions {
-        check_named(id, &plan, old)?;
+        check_named(id, &plan, old, earlier)?;
     }
     let mut result = Rewrite {
         rate_limited_sessions: plan.rate_limited().take(NAMES_MAX).cloned().collect(),
         ..Rewrite::default()
     };
-    let mut open_calls = SpillMap::with_memory(OPEN_CALLS_BYTES_MAX);
+    let mut open_calls = SpillMap::with_memory(IDS_BYTES_MAX);
+    let mut forks = SpillMap::with_memory(IDS_BYTES_MAX);
     let removes_any = removes_any(old, &plan)?;
     for events in batches(old, old_size) {
         let events = events?;
@@ -209,7 +212,10 @@ pub(super) fn rewrite(
                 Fate::Removed(_) if !removes_any => Fate::Unaffected,
                 fate => fate,
             };
-            result.count(&event, fate, &plan)?;
+            result.count(&event, fate);
+            if !matches!(fate, Fate::Removed(_)) {
+                result.follow_fork(&event, (&plan, &rows), &mut forks)?;
+            }
             result.follow_call(&event, fate, &mut open_calls)?;
             let bytes = match fate {
                 Fate::Removed(_) => removed_event(&event),
@@ -272,7 +278,15 @@ fn batches(
 }
 
 /// Refuse to go on unless every ended session with this id is removed, and there is one.
-fn check_named(id: &str, plan: &Plan, old: &StateStore) -> io::Result<()> {
+fn check_named(id: &str, plan: &Plan, old: &StateStore, earlier: &[Removal]) -> io::Result<()> {
+    // Records don't name their sessions.
+    let hint = match earlier.last() {
+        Some(last) => format!(
+            "the removal of {} may have removed it already, or an earlier session with this id; if not, ",
+            utc(last.time_ms)
+        ),
+        None => String::new(),
+    };
     let problem = match plan.recent_end_ms(id)? {
         Some(end_ms) => format!(
             "ended at {}, so clients may still retry its requests; hint: try again after {}",
@@ -281,28 +295,23 @@ fn check_named(id: &str, plan: &Plan, old: &StateStore) -> io::Result<()> {
         ),
         None if plan.removes_session(id)? => return Ok(()),
         None if old.rows().session(id).map_err(rows_error)?.is_some() => format!(
-            "still exists; hint: start the old cluster, delete the session with `snakepit session rm`, and try again {} \
+            "still exists; hint: {hint}start the old cluster, delete the session with `snakepit session rm`, and try again {} \
              minutes later",
             CUT_AGE_MIN_MS / 60_000
         ),
-        None => "has no events in the source; hint: check the id with `snakepit log replay --event SessionCreated`".into(),
+        None => format!(
+            "has no events in the source; hint: {hint}check the id with `snakepit log replay --event SessionCreated`"
+        ),
     };
     Err(invalid_input(format_args!("session {id:?} {problem}")))
 }
 
 impl Rewrite {
-    fn count(&mut self, event: &Event, fate: Fate, plan: &Plan) -> io::Result<()> {
+    fn count(&mut self, event: &Event, fate: Fate) {
         let (removed, kept) = (&mut self.removed, &mut self.kept);
-        if let Payload::SessionCreated(body) = &event.payload {
+        if let Payload::SessionCreated(_) = &event.payload {
             removed.sessions += u64::from(matches!(fate, Fate::Removed(_)));
             kept.sessions += u64::from(matches!(fate, Fate::Kept(_)));
-            if !matches!(fate, Fate::Removed(_))
-                && kept.forks.len() < NAMES_MAX
-                && !kept.forks.contains(&event.session_id)
-                && plan.removes_session(original_of(&body.imported_from))?
-            {
-                kept.forks.push(event.session_id.clone());
-            }
         }
         *match fate {
             Fate::Removed(Kind::Session) => &mut removed.session_events,
@@ -315,8 +324,34 @@ impl Rewrite {
             Fate::Kept(Kind::Program) => &mut kept.program_events,
             Fate::Kept(_) => &mut kept.cluster_events,
             Fate::Late => &mut kept.late_call_events,
-            Fate::Unaffected => return Ok(()),
+            Fate::Unaffected => return,
         } += 1;
+    }
+
+    /// Name a kept session if it descends from a removed one. `forks` has the ids of those so far.
+    fn follow_fork(
+        &mut self,
+        event: &Event,
+        (plan, rows): (&Plan, &dyn Rows),
+        forks: &mut SpillMap,
+    ) -> io::Result<()> {
+        let Payload::SessionCreated(body) = &event.payload else {
+            return Ok(());
+        };
+        let (id, original) = (&event.session_id, original_of(&body.imported_from));
+        let is_copy = plan.removes_session(original)? || forks.get(original.as_bytes())?.is_some();
+        if is_copy {
+            // An export may be imported after its id was reused, so the id stays.
+            forks.set(id.as_bytes().into(), Some(b"fork"[..].into()));
+            let current = rows.session(id).map_err(rows_error)?;
+            let names = match current.is_some_and(|it| it.created_ms == event.time_ms) {
+                true => &mut self.kept.forks,
+                false => &mut self.kept.ended_forks,
+            };
+            if names.len() < NAMES_MAX && !names.contains(id) {
+                names.push(id.clone());
+            }
+        }
         Ok(())
     }
 

@@ -82,7 +82,7 @@ async fn the_previous_release_refuses_only_a_rewritten_history() {
         let mut command = Command::new(Release::previous().program);
         command.args(["backup", text(&path(backup))]);
         command.args(["--endpoints", &cluster.endpoints(&[1])]);
-        let refusal = fail(command, 2);
+        let refusal = fail(command, 1);
         assert!(refusal.contains("was removed"), "{refusal}");
     }
     cluster.succeed(&["backup", text(&path("new-backup"))]);

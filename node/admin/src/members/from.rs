@@ -85,9 +85,43 @@ impl OldData {
                 tell!(notes, "{line}");
             }
             report.advise(is_backup, notes);
+            if !restored.removed_pools.is_empty() {
+                tell!(
+                    notes,
+                    "warning: --workers 0 has removed these pools: {}\nhint: deploy them again, or repeat the restore without that option",
+                    restored.removed_pools.join(", ")
+                );
+            }
+            if let Some((old_layout, old)) = &self.cluster {
+                warn_about_settings((old_layout, old), (layout, record), notes)?;
+            }
         }
         Ok(())
     }
+}
+
+/// After a removal, the new cluster takes the place of the old one, but it has new settings files.
+fn warn_about_settings(
+    (old_layout, old): (&Layout, &Record),
+    (layout, record): (&Layout, &Record),
+    notes: Notes,
+) -> Result {
+    let edited = Vec::from_iter(settings::edited(old_layout, old)?);
+    if !edited.is_empty() {
+        tell!(
+            notes,
+            "warning: these settings of the old nodes were not copied: {}\nhint: add them to each node.toml in {}, with new places for archives, and restart the cluster",
+            edited.join(", "),
+            layout.dir().display()
+        );
+    }
+    if old.pool.is_none() && record.pool.is_some() {
+        tell!(
+            notes,
+            "warning: the new nodes have a default pool in their settings, which the old ones had not\nhint: if you don't want it, delete [[pool]] from each node.toml, and restart the cluster"
+        );
+    }
+    Ok(())
 }
 
 /// Add the other nodes to the cluster of the first one as soon as they answer, and wait until they have votes. If that

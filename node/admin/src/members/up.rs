@@ -45,8 +45,23 @@ impl Members<'_> {
         pool: impl AsyncFnOnce(Option<PoolSpec>) -> Result<Option<PoolSpec>>,
     ) -> Result<Record> {
         let dir = layout.dir();
+        let is_new_copy = options.from.is_some() && !dir.exists();
         fs::create_dir_all(dir).map_err(Error::file("create directory", dir))?;
         let _lock = lock(layout)?;
+        let prepared = self.prepare_locked(layout, options, pool).await;
+        // The user may want to move the source back to this path.
+        if prepared.is_err() && is_new_copy && !layout.record().exists() {
+            let _ = fs::remove_dir_all(dir);
+        }
+        prepared
+    }
+
+    async fn prepare_locked(
+        &self,
+        layout: &Layout,
+        options: ClusterOptions,
+        pool: impl AsyncFnOnce(Option<PoolSpec>) -> Result<Option<PoolSpec>>,
+    ) -> Result<Record> {
         let existing = Record::find(layout)?;
         if let Some(existing) = &existing {
             check_existing(layout, existing, &options)?;

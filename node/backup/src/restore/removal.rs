@@ -181,6 +181,13 @@ impl<'a> RemovalReport<'a> {
                 some_of(&kept.forks)
             );
         }
+        if !kept.ended_forks.is_empty() {
+            tell!(
+                notes,
+                "warning: these forks of removed sessions have ended, but their events keep what they copied: {}\nhint: remove them too, with --remove-session",
+                some_of(&kept.ended_forks)
+            );
+        }
         if kept.late_call_events > 0 {
             tell!(
                 notes,
@@ -209,6 +216,10 @@ impl<'a> RemovalReport<'a> {
         tell!(
             notes,
             "warning: removing history does not undo a leak\nhint: rotate all credentials that were ever in the log"
+        );
+        tell!(
+            notes,
+            "warning: a restore starts all TTLs over, so a session never expires if its TTL is longer than the time between removals\nhint: delete such sessions with `snakepit session rm` when they are due"
         );
         if is_backup {
             tell!(

@@ -149,8 +149,8 @@ async fn each_rule_removes_only_what_has_certainly_ended() {
     assert!(error.contains("too recent"), "{error}");
 }
 
-#[test]
-fn a_log_with_nothing_to_remove_keeps_its_hashes() {
+#[tokio::test]
+async fn a_log_with_nothing_to_remove_keeps_its_hashes() {
     let old = Place::new_node();
     old.run(|state| {
         accept(state, 1_000, [create("live", TTL_MS, "")]);
@@ -162,6 +162,10 @@ fn a_log_with_nothing_to_remove_keeps_its_hashes() {
         (None, vec![])
     );
     assert!(new.log().starts_with(&old.log()));
+    new.verify(Some(&old)).await.unwrap();
+    old.run(|state| accept(state, 1_000, [create("later", TTL_MS, "")]));
+    let fault = new.verify(Some(&old)).await.unwrap_err();
+    assert!(fault.contains("does not begin with"), "{fault}");
     assert_eq!(new.read().head().machine_version, AUTOMATIC_VERSION_MAX);
 }
 
@@ -303,7 +307,10 @@ async fn a_rewrite_of_a_killed_node_is_checked_against_its_raft_log_and_its_chec
         let origin = String::new();
         let (checkpoint, old) = (Checkpoint { origin, size, root }, [old.path().to_owned()]);
         match verify_rewrite(&source, &old, Some(&checkpoint), |_| {}).await {
-            Ok(verified) => assert_eq!((verified.record.events, expected), (2, "")),
+            Ok(verified) => assert_eq!(
+                (Vec::from_iter(verified.sessions), expected),
+                (vec!["gone".to_owned()], "")
+            ),
             Err(error) => assert!(
                 !expected.is_empty() && error.message.contains(expected),
                 "{error}"

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
 use snakepit_bucket::{is_backup, open_for_command};
-use snakepit_client::EventQuery;
+use snakepit_client::{EventQuery, GetCheckpointResponse};
 use snakepit_machine::{Event, Payload, Removal, VERSIONS};
 use snakepit_proto::hex;
 use snakepit_report::format::counted;
@@ -23,6 +23,7 @@ use tempfile::TempDir;
 
 use super::NodeLog;
 use crate::checkpoint::Checkpoint;
+use crate::removal::remark;
 use crate::source::{self, Events, LogSource, for_replay};
 
 /// The data directory in the folder of a temporary copy.
@@ -31,8 +32,10 @@ const COPY_DIR: &str = "data";
 /// A removal that follows the rules.
 #[derive(Debug)]
 pub struct VerifiedRewrite {
-    /// Its record.
-    pub record: Removal,
+    /// Its record; `None` if the restore had nothing to remove.
+    pub record: Option<Removal>,
+    /// The ids that were passed to `--remove-session`.
+    pub sessions: BTreeSet<String>,
     /// A checkpoint of the checked events, which the new nodes still have to match.
     pub checkpoint: Checkpoint,
     /// Number of later events of the old log that the new one lacks.
@@ -45,6 +48,7 @@ impl VerifiedRewrite {
     /// Add the result to that of a new node. It is faulty if the restore has lost events unknowingly.
     pub fn add_to(&self, node: &mut NodeLog) {
         node.lacking_events = self.lacking;
+        node.removed_sessions = self.sessions.iter().cloned().collect();
         if self.lacking > 0 && !self.is_deliberate {
             let lacking = counted(self.lacking, "later event");
             node.fault.get_or_insert(failed!(
@@ -63,14 +67,23 @@ pub async fn verify_rewrite(
     notes: Notes,
 ) -> Result<VerifiedRewrite> {
     let head = new.tree_head(0).await?;
+    let (old, old_size, _copy) = open_old(old).await?;
+    let old_head = old.tree_head(old_size).await?;
+    if old_head.removals == head.removals {
+        return verify_unchanged(new, &old_head, checkpoint).await;
+    }
     let Some((record, earlier)) = head.removals.split_last() else {
         return Err(failed!("the new log has no record of a removal")
             .hint("pass the rewritten log with --dir, and its source with --rewrite-of"));
     };
     let left_out = check_record(new, &head.removals).await?;
-    let (old, old_size, _copy) = open_old(old, record.old_size).await?;
-    if old.tree_head(0).await?.removals != earlier {
+    if old_head.removals != earlier {
         return Err(other_removals());
+    }
+    if old_size < record.old_size {
+        return Err(failed!("the old log has only {old_size} events, but the rewritten one had {}", record.old_size).hint(
+            "pass the same sources as to the restore; a backup lacks the events that were written after it",
+        ));
     }
     if let Some(size) = checkpoint
         .map(|it| it.size)
@@ -89,6 +102,7 @@ pub async fn verify_rewrite(
         progress: Progress::new(notes),
     };
     let (replay, scope) = logs.replay_old(checkpoint, earlier).await?;
+    let sessions = scope.sessions.clone();
     let plan = logs.plan(scope, &replay).await?;
     drop(replay);
     let root = logs.compare(&plan).await?;
@@ -102,10 +116,37 @@ pub async fn verify_rewrite(
     }
     let (origin, size) = (head.origin, record.old_size + 1);
     Ok(VerifiedRewrite {
-        record: record.clone(),
+        record: Some(record.clone()),
+        sessions,
         checkpoint: Checkpoint { origin, size, root },
         lacking,
         is_deliberate,
+    })
+}
+
+/// A restore that had nothing to remove is an ordinary one, so the new log must continue the old one.
+async fn verify_unchanged(
+    new: &LogSource,
+    old: &GetCheckpointResponse,
+    checkpoint: Option<&Checkpoint>,
+) -> Result<VerifiedRewrite> {
+    let (head, size) = (new.tree_head(0).await?, old.size);
+    if head.size < size || new.tree_head(size).await?.root != old.root {
+        return Err(failed!("the new log records no new removal, but does not begin with the {size} events of the old one")
+            .hint("pass the sources of the restore; if these are, writes were lost, so keep the old copies"));
+    }
+    let root = old.root[..].try_into().map_err(Error::failed)?;
+    let own = Checkpoint {
+        origin: head.origin,
+        size,
+        root,
+    };
+    Ok(VerifiedRewrite {
+        record: None,
+        sessions: BTreeSet::new(),
+        checkpoint: checkpoint.cloned().unwrap_or(own),
+        lacking: 0,
+        is_deliberate: false,
     })
 }
 
@@ -135,9 +176,9 @@ async fn check_record(new: &LogSource, removals: &[Removal]) -> Result<u64> {
     }
 }
 
-/// The longest of the old logs and its number of events, which is at least `size`. Killed nodes have their last events only as
+/// The longest of the old logs and its number of events. Killed nodes have their last events only as
 /// entries of the Raft log, so these are restored into a temporary directory.
-async fn open_old(paths: &[PathBuf], size: u64) -> Result<(LogSource, u64, Option<TempDir>)> {
+async fn open_old(paths: &[PathBuf]) -> Result<(LogSource, u64, Option<TempDir>)> {
     let (mut backups, mut nodes) = (Vec::new(), Vec::new());
     for path in paths {
         match is_backup(path) {
@@ -159,10 +200,10 @@ async fn open_old(paths: &[PathBuf], size: u64) -> Result<(LogSource, u64, Optio
         (longest, path) = (events, folder.path().join(COPY_DIR));
         copy = Some(folder);
     }
-    if longest < size.max(1) {
-        return Err(failed!("the old log has only {longest} events, but the rewritten one had {size}").hint(
-            "pass the same sources as to the restore; a backup lacks the events that were written after it",
-        ));
+    if longest == 0 {
+        return Err(
+            failed!("the old log has no events").hint("pass the same sources as to the restore")
+        );
     }
     Ok((LogSource::open(&path)?, longest, copy))
 }
@@ -223,9 +264,15 @@ impl Logs<'_> {
                 .feed(&stored)
                 .map_err(|error| failed!("in the old log, {error}"))?;
             if checkpoint.is_some_and(|it| it.size == position && it.root != replay.tree_root()) {
-                return Err(failed!(
+                let error = failed!(
                     "the first {position} events of the old log differ from the checkpoint"
-                ));
+                );
+                return Err(match remark(earlier) {
+                    Some(remark) => error.hint(format!(
+                        "the old log says that {remark}; use a checkpoint from after that removal, or check each removal against its own source"
+                    )),
+                    None => error,
+                });
             }
             if matches!(&event.payload, Payload::ClusterRestored(body) if !earlier.starts_with(&body.removals))
             {

@@ -64,7 +64,12 @@ const COLUMNS: &[Column<NodeLog>] = &[
 /// Only logs with removed history have this field.
 const REMOVALS: Column<NodeLog> = ("", "removals", |n| Cell::json(json!(n.removals)));
 /// Only with `--rewrite-of`.
-const LACKING: Column<NodeLog> = ("", "lacking_events", |n| Cell::json(n.lacking_events));
+const COMPARISON: &[Column<NodeLog>] = &[
+    ("", "lacking_events", |n| Cell::json(n.lacking_events)),
+    ("", "removed_sessions", |n| {
+        Cell::json(json!(n.removed_sessions))
+    }),
+];
 
 pub(super) async fn run(context: &Context, args: &Args) -> Result {
     if let Some(export) = &args.export {
@@ -102,11 +107,8 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         }
     }
     let rewritten = nodes.iter().find(|node| !node.removals.is_empty());
-    let (removals, lacking) = (
-        rewritten.map(|_| REMOVALS),
-        rewrite.as_ref().map(|_| LACKING),
-    );
-    let columns = [COLUMNS, removals.as_slice(), lacking.as_slice()].concat();
+    let comparison = if rewrite.is_some() { COMPARISON } else { &[] };
+    let columns = [COLUMNS, rewritten.map(|_| REMOVALS).as_slice(), comparison].concat();
     context.table(&columns, &nodes)?;
     for record in rewritten.iter().flat_map(|node| &node.removals) {
         note!(
@@ -136,11 +138,20 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         return Err(Error::silent(FAILED));
     }
     if unreachable.is_empty() {
-        if let Some(record) = rewrite.map(|it| it.record) {
-            note!(
-                "the last removal follows the rules, and the other {} events are identical in both logs\nhint: keep a new checkpoint from `snakepit log checkpoint`",
-                record.old_size - record.events
-            );
+        if let Some(rewrite) = rewrite {
+            if !rewrite.sessions.is_empty() {
+                note!(
+                    "the last removal has named these sessions: {:?}",
+                    Vec::from_iter(rewrite.sessions)
+                );
+            }
+            match rewrite.record {
+                Some(record) => note!(
+                    "the last removal follows the rules, and the other {} events are identical in both logs\nhint: keep a new checkpoint from `snakepit log checkpoint`",
+                    record.old_size - record.events
+                ),
+                None => note!("nothing was removed from the old log, and the new one continues it"),
+            }
         } else if rewritten.is_some() {
             note!(
                 "hint: only --rewrite-of, with the old log, shows that a removal has changed nothing else"

@@ -137,6 +137,8 @@ pub struct Restored {
     pub unread: Vec<String>,
     /// The subjects whose keys were not found. Set by the caller, who provides the keys.
     pub without_keys: Vec<String>,
+    /// The names of the pools that `without_pools` has removed.
+    pub removed_pools: Vec<String>,
     /// What was removed, if that was requested.
     pub rewrite: Option<Rewrite>,
     /// All removals of old history, including those that the source has had.
@@ -196,14 +198,15 @@ fn attempt(
     let state = StateStore::open(&node.dir)?;
     on_step(reason.map_or(Step::Opened, Step::Damaged), &state)?;
     let mut replay = |state: &StateStore, on_step: OnStep<'_>| {
-        let (mut restored, base, later) =
-            replay(source, node, options, (last, damage), state, on_step)?;
-        restored.removals = match &base {
-            _ if !earlier.is_empty() => earlier.clone(),
-            Some(base) => base.history.removals.clone(),
-            None => rewrite::removals_in(state)?,
-        };
-        Ok((restored, base, later))
+        replay(
+            source,
+            node,
+            options,
+            (last, damage),
+            &earlier,
+            state,
+            on_step,
+        )
     };
     let (mut restored, mut base, mut later) = match &options.remove {
         None => replay(&state, on_step)?,
@@ -235,7 +238,10 @@ fn attempt(
     (restored.events, restored.time_ms) = (head.position, head.time_ms);
     restored.sessions = head.sessions;
     restored.open_jobs = count_open_jobs(&state)?;
-    if !options.without_pools {
+    if options.without_pools {
+        let pools = state.with_view(|view| view.list_pools())?.into_iter();
+        restored.removed_pools = pools.map(|pool| pool.name).collect();
+    } else {
         restored.schedules = count_schedules(&state)?;
     }
     if restored.schedules > 0 {
@@ -268,7 +274,7 @@ fn attempt(
         },
         machine_version,
         random: uuid::Uuid::new_v4().as_u64_pair().1,
-        commands: first_commands(options, &restored, &state)?,
+        commands: first_commands(&restored, &state)?,
     };
     let log = LogStore::open(&node.dir)?;
     founding.write(&state, &log, |step| {
@@ -292,10 +298,12 @@ fn replay(
     node: &FirstNode,
     options: &RestoreOptions,
     (last, damage): (u64, &mut Damage),
+    removals: &[Removal],
     state: &StateStore,
     on_step: OnStep<'_>,
 ) -> io::Result<(Restored, Option<Header>, Later)> {
     let (mut restored, mut base) = (Restored::default(), None);
+    restored.removals = removals.to_vec();
     let leaves_events =
         options.leaves_events && options.remove.is_none() && node.machine_version >= DROPS_SINCE;
     if let RestoreSource::Nodes(nodes) = source
@@ -317,7 +325,7 @@ fn replay(
             restored.lost = restored.gaps.last().map_or(0, |gap| gap.1);
         }
     }
-    load(source, last, damage, state, on_step)?;
+    load(source, last, removals, damage, state, on_step)?;
     let later = Later::find(source, state, options, on_step)?;
     if let RestoreSource::Nodes(nodes) = source {
         nodes.check_history(state)?;
@@ -342,6 +350,7 @@ fn check_version(node: &FirstNode, needed: u32, cluster: &str) -> io::Result<()>
 fn load(
     source: &RestoreSource,
     last: u64,
+    removals: &[Removal],
     damage: &mut Damage,
     state: &StateStore,
     on_step: OnStep<'_>,
@@ -357,6 +366,7 @@ fn load(
         if events.is_empty() {
             return Err(damaged(format_args!("event {} is missing", position + 1)));
         }
+        rewrite::check_covered(&events, removals)?;
         state.load(events)?;
         on_step(Step::Loaded(state.head().position), state)?;
     }
@@ -453,11 +463,7 @@ fn append(state: &StateStore, node: u64, payloads: Vec<Payload>) -> io::Result<(
 }
 
 /// The first commands of the restored cluster.
-fn first_commands(
-    options: &RestoreOptions,
-    restored: &Restored,
-    state: &StateStore,
-) -> io::Result<Vec<Body>> {
+fn first_commands(restored: &Restored, state: &StateStore) -> io::Result<Vec<Body>> {
     let mut commands = Vec::new();
     // Nobody waits for these rollouts, and the old cluster may have dropped them.
     for (pool, releases) in &state.rows().releases().map_err(rows_error)?.pools {
@@ -470,10 +476,8 @@ fn first_commands(
             })
         }));
     }
-    if options.without_pools {
-        let pools = state.with_view(|view| view.list_pools())?.into_iter();
-        commands.extend(pools.map(|pool| Body::RemovePool(RemovePool { name: pool.name })));
-    }
+    let pools = restored.removed_pools.iter().cloned();
+    commands.extend(pools.map(|name| Body::RemovePool(RemovePool { name })));
     // The old cluster may have run them since, and a copy must have no effects outside.
     if restored.open_jobs > 0 || restored.schedules > 0 {
         commands.push(Body::PauseJobs(PauseJobs {

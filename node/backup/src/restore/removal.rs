@@ -91,6 +91,7 @@ impl<'a> RemovalReport<'a> {
             "record": self.rewrite.record,
             "removed": self.rewrite.removed,
             "kept": self.rewrite.kept,
+            "rate_limited_sessions": self.rewrite.rate_limited_sessions,
             "survives": Vec::from_iter(self.survivors()),
         })
     }
@@ -101,6 +102,7 @@ impl<'a> RemovalReport<'a> {
             record,
             removed,
             kept,
+            ..
         } = self.rewrite;
         let cut = without_fraction(&time(self.scope.before_ms));
         let verb = if self.is_dry_run {
@@ -179,16 +181,45 @@ impl<'a> RemovalReport<'a> {
                 some_of(&kept.forks)
             );
         }
+        if !kept.ended_forks.is_empty() {
+            tell!(
+                notes,
+                "warning: these forks of removed sessions have ended, but their events keep what they copied: {}\nhint: remove them too, with --remove-session",
+                some_of(&kept.ended_forks)
+            );
+        }
         if kept.late_call_events > 0 {
             tell!(
                 notes,
-                "warning: calls of removed sessions remain in {} without a session, from after the cut or with a stored response\nhint: a later restore with --remove-before removes them",
+                "warning: calls of removed sessions remain in {} without a session, from after the cut or with a stored response\nhint: a later restore with --remove-before removes them, once they are before its cut and their responses are no longer stored",
                 counted(kept.late_call_events, "event")
+            );
+        }
+        if !kept.sessions_with_late_calls.is_empty() {
+            tell!(
+                notes,
+                "warning: these sessions keep the output of calls that began in removed sessions with the same ids: {}\nhint: to remove it, replace each with a fork of its current values, and remove it again",
+                some_of(&kept.sessions_with_late_calls)
+            );
+        }
+        if !self.rewrite.rate_limited_sessions.is_empty() {
+            let consequence = match self.scope.sessions.is_empty() {
+                true => "are kept, although they have ended",
+                false => "are removed all the same, so those tools may run again too early",
+            };
+            tell!(
+                notes,
+                "warning: sessions whose jobs still counted towards rate limits at the cut {consequence}: {}",
+                some_of(&self.rewrite.rate_limited_sessions)
             );
         }
         tell!(
             notes,
             "warning: removing history does not undo a leak\nhint: rotate all credentials that were ever in the log"
+        );
+        tell!(
+            notes,
+            "warning: a restore starts all TTLs over, so a session never expires if its TTL is longer than the time between removals\nhint: delete such sessions with `snakepit session rm` when they are due"
         );
         if is_backup {
             tell!(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
 use snakepit_bucket::{is_backup, open_for_command};
-use snakepit_client::EventQuery;
+use snakepit_client::{EventQuery, GetCheckpointResponse};
 use snakepit_machine::{Event, Payload, Removal, VERSIONS};
 use snakepit_proto::hex;
 use snakepit_report::format::counted;
@@ -21,25 +21,70 @@ use snakepit_storage::temporary::SpaceLimit;
 use snakepit_storage::{Replay, StoredEvent};
 use tempfile::TempDir;
 
+use super::NodeLog;
 use crate::checkpoint::Checkpoint;
+use crate::removal::remark;
 use crate::source::{self, Events, LogSource, for_replay};
 
+/// The data directory in the folder of a temporary copy.
+const COPY_DIR: &str = "data";
+
+/// A removal that follows the rules.
+#[derive(Debug)]
+pub struct VerifiedRewrite {
+    /// Its record; `None` if the restore had nothing to remove.
+    pub record: Option<Removal>,
+    /// The ids that were passed to `--remove-session`.
+    pub sessions: BTreeSet<String>,
+    /// A checkpoint of the checked events, which the new nodes still have to match.
+    pub checkpoint: Checkpoint,
+    /// Number of later events of the old log that the new one lacks.
+    lacking: u64,
+    /// Whether the restore has recorded that it left out the end of its source.
+    is_deliberate: bool,
+}
+
+impl VerifiedRewrite {
+    /// Add the result to that of a new node. It is faulty if the restore has lost events unknowingly.
+    pub fn add_to(&self, node: &mut NodeLog) {
+        node.lacking_events = self.lacking;
+        node.removed_sessions = self.sessions.iter().cloned().collect();
+        if self.lacking > 0 && !self.is_deliberate {
+            let lacking = counted(self.lacking, "later event");
+            node.fault.get_or_insert(failed!(
+                "it lacks {lacking} of the old log, so writes were lost: keep the old copies, and restore again from all old data directories"
+            ));
+        }
+    }
+}
+
 /// Check the last removal of `new`. `old` is its source: a backup, or the directories of stopped nodes. `checkpoint` is one
-/// of the old log. Returns the record, and a checkpoint of the checked events, which the new nodes still have to match.
+/// of the old log.
 pub async fn verify_rewrite(
     new: &LogSource,
     old: &[PathBuf],
     checkpoint: Option<&Checkpoint>,
     notes: Notes,
-) -> Result<(Removal, Checkpoint)> {
+) -> Result<VerifiedRewrite> {
     let head = new.tree_head(0).await?;
+    let (old, old_size, _copy) = open_old(old).await?;
+    let old_head = old.tree_head(old_size).await?;
+    if old_head.removals == head.removals {
+        return verify_unchanged(new, &old_head, checkpoint).await;
+    }
     let Some((record, earlier)) = head.removals.split_last() else {
         return Err(failed!("the new log has no record of a removal")
             .hint("pass the rewritten log with --dir, and its source with --rewrite-of"));
     };
     let left_out = check_record(new, &head.removals).await?;
-    let (old, copy) = open_old(old, record.old_size).await?;
-    let old_size = old.tree_head(0).await?.size;
+    if old_head.removals != earlier {
+        return Err(other_removals());
+    }
+    if old_size < record.old_size {
+        return Err(failed!("the old log has only {old_size} events, but the rewritten one had {}", record.old_size).hint(
+            "pass the same sources as to the restore; a backup lacks the events that were written after it",
+        ));
+    }
     if let Some(size) = checkpoint
         .map(|it| it.size)
         .filter(|it| *it > record.old_size)
@@ -57,30 +102,68 @@ pub async fn verify_rewrite(
         progress: Progress::new(notes),
     };
     let (replay, scope) = logs.replay_old(checkpoint, earlier).await?;
+    let sessions = scope.sessions.clone();
     let plan = logs.plan(scope, &replay).await?;
     drop(replay);
     let root = logs.compare(&plan).await?;
-    // A copy ends with the events of its own restore.
-    let lacking = match copy {
-        None => left_out.max(old_size - record.old_size),
-        Some(_) => left_out,
-    };
-    if lacking > 0 {
+    let (lacking, is_deliberate) = (left_out.max(old_size - record.old_size), left_out > 0);
+    if is_deliberate {
         let lacking = counted(lacking, "later event");
         tell!(
             notes,
-            "warning: the new log lacks {lacking} of the old one, because it was restored from an earlier point"
+            "warning: the new log lacks {lacking} of the old one, because it was restored to an earlier point"
         );
     }
     let (origin, size) = (head.origin, record.old_size + 1);
-    Ok((record.clone(), Checkpoint { origin, size, root }))
+    Ok(VerifiedRewrite {
+        record: Some(record.clone()),
+        sessions,
+        checkpoint: Checkpoint { origin, size, root },
+        lacking,
+        is_deliberate,
+    })
+}
+
+/// A restore that had nothing to remove is an ordinary one, so the new log must continue the old one.
+async fn verify_unchanged(
+    new: &LogSource,
+    old: &GetCheckpointResponse,
+    checkpoint: Option<&Checkpoint>,
+) -> Result<VerifiedRewrite> {
+    let (head, size) = (new.tree_head(0).await?, old.size);
+    if head.size < size || new.tree_head(size).await?.root != old.root {
+        return Err(failed!("the new log records no new removal, but does not begin with the {size} events of the old one")
+            .hint("pass the sources of the restore; if these are, writes were lost, so keep the old copies"));
+    }
+    let root = old.root[..].try_into().map_err(Error::failed)?;
+    let own = Checkpoint {
+        origin: head.origin,
+        size,
+        root,
+    };
+    Ok(VerifiedRewrite {
+        record: None,
+        sessions: BTreeSet::new(),
+        checkpoint: checkpoint.cloned().unwrap_or(own),
+        lacking: 0,
+        is_deliberate: false,
+    })
+}
+
+fn other_removals() -> Error {
+    failed!("the earlier removals of the new log are not those of the old one")
+        .hint("pass the source of the last rewrite with --rewrite-of")
 }
 
 /// Check that the log itself has the records that its node or manifest names. Returns how many events the restore left out.
 async fn check_record(new: &LogSource, removals: &[Removal]) -> Result<u64> {
     let record = &removals[removals.len() - 1];
-    if record.before_ms > record.time_ms.saturating_sub(CUT_AGE_MIN_MS) {
-        return Err(failed!("the recorded cut is too close to the removal"));
+    let latest_cut_ms = Scope::of_sessions(BTreeSet::new()).before_ms;
+    if record.before_ms > latest_cut_ms.min(record.time_ms.saturating_sub(CUT_AGE_MIN_MS)) {
+        return Err(
+            failed!("the recorded cut is too close to the removal, or to the present")
+                .hint("check the clock of this machine"),
+        );
     }
     let position = record.old_size.saturating_add(1);
     let mut events = new.events(EventQuery::range(position, position))?;
@@ -93,44 +176,49 @@ async fn check_record(new: &LogSource, removals: &[Removal]) -> Result<u64> {
     }
 }
 
-/// The old log, with at least `size` events. Killed nodes have their last ones only as entries of the Raft log, so these are
-/// restored into a temporary directory.
-async fn open_old(paths: &[PathBuf], size: u64) -> Result<(LogSource, Option<TempDir>)> {
-    let mut dirs = Vec::new();
-    let mut longest = 0;
+/// The longest of the old logs and its number of events. Killed nodes have their last events only as
+/// entries of the Raft log, so these are restored into a temporary directory.
+async fn open_old(paths: &[PathBuf]) -> Result<(LogSource, u64, Option<TempDir>)> {
+    let (mut backups, mut nodes) = (Vec::new(), Vec::new());
     for path in paths {
         match is_backup(path) {
-            true => dirs.push(path.clone()),
-            false => dirs.extend(source::data_dirs(path)?),
+            true => backups.push(path.clone()),
+            false => nodes.extend(source::data_dirs(path)?),
         }
     }
-    for dir in &dirs {
-        let source = LogSource::open(dir)?;
-        longest = longest.max(source.tree_head(0).await?.size);
-        if longest >= size {
-            return Ok((source, None));
+    let (mut longest, mut path, mut copy) = (0, PathBuf::new(), None);
+    for dir in nodes.iter().chain(&backups) {
+        let events = LogSource::open(dir)?.tree_head(0).await?.size;
+        if events > longest {
+            (longest, path) = (events, dir.clone());
         }
     }
-    if !dirs.iter().any(|dir| is_backup(dir)) {
-        let copy = tempfile::tempdir().map_err(Error::failed)?;
-        let dir = copy.path().join("data");
-        let target = dir.clone();
-        longest = source::blocking(move || restore_copy(&dirs, target)).await?;
-        if longest >= size {
-            return Ok((LogSource::open(&dir)?, Some(copy)));
-        }
+    if !nodes.is_empty()
+        && let Some((events, folder)) = source::blocking(move || restore_copy(&nodes)).await?
+        && events > longest
+    {
+        (longest, path) = (events, folder.path().join(COPY_DIR));
+        copy = Some(folder);
     }
-    Err(failed!("the old log has only {longest} events, but the rewritten one had {size}").hint(
-        "pass the same sources as to the restore; a backup lacks the events that were written after it",
-    ))
+    if longest == 0 {
+        return Err(
+            failed!("the old log has no events").hint("pass the same sources as to the restore")
+        );
+    }
+    Ok((LogSource::open(&path)?, longest, copy))
 }
 
-fn restore_copy(dirs: &[PathBuf], dir: PathBuf) -> std::io::Result<u64> {
+/// Returns the number of restored events, and the folder of the copy; `None` if the nodes have applied all their entries.
+fn restore_copy(dirs: &[PathBuf]) -> std::io::Result<Option<(u64, TempDir)>> {
     let opener: Opener = Arc::new(open_for_command);
-    let source = RestoreSource::Nodes(StoppedNodes::open(dirs)?.with_opener(&opener));
-    let space = SpaceLimit::of(dir.parent().unwrap_or(&dir));
+    let nodes = StoppedNodes::open(dirs)?.with_opener(&opener);
+    if !nodes.have_unapplied_entries() {
+        return Ok(None);
+    }
+    let (source, folder) = (RestoreSource::Nodes(nodes), tempfile::tempdir()?);
+    let space = SpaceLimit::of(folder.path());
     let node = FirstNode {
-        dir,
+        dir: folder.path().join(COPY_DIR),
         cluster_id: source.cluster_id().to_owned(),
         id: 1,
         address: Default::default(),
@@ -140,7 +228,8 @@ fn restore_copy(dirs: &[PathBuf], dir: PathBuf) -> std::io::Result<u64> {
         purpose: Purpose::Copy,
         ..RestoreOptions::default()
     };
-    Ok(restore(&source, &node, options, &mut |_, _| space.check())?.events)
+    let restored = restore(&source, &node, options, &mut |_, _| space.check())?;
+    Ok(Some((restored.events, folder)))
 }
 
 /// Both logs, up to the record.
@@ -175,16 +264,19 @@ impl Logs<'_> {
                 .feed(&stored)
                 .map_err(|error| failed!("in the old log, {error}"))?;
             if checkpoint.is_some_and(|it| it.size == position && it.root != replay.tree_root()) {
-                return Err(failed!(
+                let error = failed!(
                     "the first {position} events of the old log differ from the checkpoint"
-                ));
+                );
+                return Err(match remark(earlier) {
+                    Some(remark) => error.hint(format!(
+                        "the old log says that {remark}; use a checkpoint from after that removal, or check each removal against its own source"
+                    )),
+                    None => error,
+                });
             }
             if matches!(&event.payload, Payload::ClusterRestored(body) if !earlier.starts_with(&body.removals))
             {
-                return Err(
-                    failed!("the new log does not repeat the removals of the old one")
-                        .hint("pass the source of the last rewrite with --rewrite-of"),
-                );
+                return Err(other_removals());
             }
             if let Some(new) = &mut new
                 && next(new, position).await?.bytes == removed_event(&event)

@@ -63,6 +63,13 @@ const COLUMNS: &[Column<NodeLog>] = &[
 
 /// Only logs with removed history have this field.
 const REMOVALS: Column<NodeLog> = ("", "removals", |n| Cell::json(json!(n.removals)));
+/// Only with `--rewrite-of`.
+const COMPARISON: &[Column<NodeLog>] = &[
+    ("", "lacking_events", |n| Cell::json(n.lacking_events)),
+    ("", "removed_sessions", |n| {
+        Cell::json(json!(n.removed_sessions))
+    }),
+];
 
 pub(super) async fn run(context: &Context, args: &Args) -> Result {
     if let Some(export) = &args.export {
@@ -80,7 +87,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     if !args.rewrite_of.is_empty() {
         let new = context.events_in(args.dir.first().map(PathBuf::as_path))?;
         let checked = verify_rewrite(&new, &args.rewrite_of, checkpoint.as_ref(), print_note);
-        (rewrite, checkpoint) = Some(checked.await?).unzip();
+        checkpoint = Some(rewrite.insert(checked.await?).checkpoint.clone());
     }
     let mut nodes = match args.dir.is_empty() {
         true => {
@@ -91,13 +98,17 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     };
     let since = args.since.map(|since| since.0);
     verify_all(&mut nodes, checkpoint.as_ref(), since, print_note).await;
+    if let Some(rewrite) = &rewrite {
+        nodes.iter_mut().for_each(|node| rewrite.add_to(node));
+    }
     for NodeLog { name, base, .. } in &nodes {
         if *base > 0 && !context.is_json() {
             note!("{name}: the replay began at the base of event {base}");
         }
     }
     let rewritten = nodes.iter().find(|node| !node.removals.is_empty());
-    let columns = [COLUMNS, rewritten.map(|_| REMOVALS).as_slice()].concat();
+    let comparison = if rewrite.is_some() { COMPARISON } else { &[] };
+    let columns = [COLUMNS, rewritten.map(|_| REMOVALS).as_slice(), comparison].concat();
     context.table(&columns, &nodes)?;
     for record in rewritten.iter().flat_map(|node| &node.removals) {
         note!(
@@ -127,11 +138,20 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         return Err(Error::silent(FAILED));
     }
     if unreachable.is_empty() {
-        if let Some(record) = rewrite {
-            note!(
-                "the last removal follows the rules, and the other {} events are identical in both logs\nhint: keep a new checkpoint from `snakepit log checkpoint`",
-                record.old_size - record.events
-            );
+        if let Some(rewrite) = rewrite {
+            if !rewrite.sessions.is_empty() {
+                note!(
+                    "the last removal has named these sessions: {:?}",
+                    Vec::from_iter(rewrite.sessions)
+                );
+            }
+            match rewrite.record {
+                Some(record) => note!(
+                    "the last removal follows the rules, and the other {} events are identical in both logs\nhint: keep a new checkpoint from `snakepit log checkpoint`",
+                    record.old_size - record.events
+                ),
+                None => note!("nothing was removed from the old log, and the new one continues it"),
+            }
         } else if rewritten.is_some() {
             note!(
                 "hint: only --rewrite-of, with the old log, shows that a removal has changed nothing else"

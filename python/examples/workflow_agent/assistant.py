@@ -96,9 +96,10 @@ async def converse(session: AsyncSession) -> None:
                     follow_ups = await session.transact(take_inbox)
                     node.request.parts = [*node.request.parts, *map(ai.UserPromptPart, follow_ups)]
         finally:
+            turn = run.new_messages()
             # A prompt that the provider has rejected would make all later turns fail too.
-            if any(it.kind == "response" for it in run.new_messages()) or current_job().stopped:
-                await save_turn(session, MESSAGES.dump_python(run.new_messages(), mode="json"))
+            if any(it.kind == "response" for it in turn) or current_job().stopped:
+                await save_turn(session, MESSAGES.dump_python(turn, mode="json"))
 
 
 @step

@@ -22,6 +22,7 @@ use snakepit_cluster_tests::history::Outcome;
 use snakepit_cluster_tests::settings::quoted;
 use snakepit_cluster_tests::tools::{Lines, WORKERS, call, in_pool, run_tool};
 use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, programs};
+use snakepit_machine::AUTOMATIC_VERSION_MAX;
 
 /// Number of writes that must be acknowledged in each step.
 const WRITES: u64 = 80;
@@ -275,14 +276,15 @@ async fn jobs_run(cluster: &Cluster) {
     }
 }
 
-/// Wait until all nodes use the highest version of the state machine that they all support.
+/// Wait until all nodes use the highest version of the state machine that they all support, and that needs no restore.
 async fn wait_for_highest_version(cluster: &Cluster) {
     eventually("the highest version is in use", || async {
         let statuses = cluster.statuses().await?;
         let own = statuses.iter().map(|status| status.own.as_ref());
         let highest = own.map(|own| own.map(|own| own.machine_version)).min();
+        let highest = highest.flatten().min(Some(AUTOMATIC_VERSION_MAX));
         for status in &statuses {
-            if Some(status.machine_version) != highest.flatten() {
+            if Some(status.machine_version) != highest {
                 return Err(format!("{status:?}"));
             }
         }

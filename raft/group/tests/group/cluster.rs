@@ -170,7 +170,11 @@ impl Cluster {
         let deadline = deadline();
         loop {
             self.wait_until_equal().await;
-            if self.store(1).head().machine_version == self.options.machine_version_max {
+            let highest = self
+                .options
+                .machine_version_max
+                .min(snakepit_machine::AUTOMATIC_VERSION_MAX);
+            if self.store(1).head().machine_version == highest {
                 return;
             }
             assert!(Instant::now() < deadline, "the version does not rise");

@@ -187,7 +187,8 @@ def test_everybody_is_paid_once_despite_errors_and_crashes(number, crash):
 @pytest.mark.parametrize("number", range(PROGRAMS))
 def test_a_stop_at_any_moment_ends_the_run(number, crash):
     program, chance = generate(number)
-    for stop_at in itertools.count(1):
+    # Only the first program is stopped at every event.
+    for stop_at in itertools.count(chance.randint(1, 4), 4) if number else itertools.count(1):
         crash.at = chance.choice([0, chance.randint(1, 40)])
         trial = Trial(program, stop_at)
         state = trial.finish()

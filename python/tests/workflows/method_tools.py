@@ -71,6 +71,7 @@ CALLS = {
         "Session.close": lambda session, _: session.close(),
         "Session.delete_session": lambda session, _: session.delete_session(),
         "Session.depend": lambda session, _: session.depend("count", "spare"),
+        "Session.emit": lambda session, _: session.emit("log", "b"),
         "Session.export": lambda session, _: session.export(),
         "Session.optimize": lambda session, _: session.optimize("count").__enter__(),
         "Session.register": lambda session, _: session.register("new", 1),

@@ -130,7 +130,9 @@ def test_a_job_that_crashes_shared_workers_spares_the_last_one(deployer: Deploye
         wait_for(deployer, deployer.deploy(version("", settings="slots = 8") | {"app.py": MODEL}), 3)
         session = client.create_session("s")
         while len(states()) < 3:
-            session.submit("predict", text="bystander", seconds=3 * WAIT_S, idempotent=False)
+            job = session.submit("predict", text="bystander", seconds=3 * WAIT_S, idempotent=False)
+            # A burst of them could take all slots.
+            wait_until(lambda job=job: job.status().state == "running")
         for node in (1, 2, 3):
             deployer.hold(node)
         poison = session.submit("predict", text="poison")

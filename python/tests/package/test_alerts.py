@@ -17,7 +17,7 @@ from tests.support import debian
 from tests.support.clock import Clock
 from tests.support.machines import ROOT
 from tests.support.real_nodes import needs_nodes
-from tests.support.waiting import WAIT_S, wait_until
+from tests.support.waiting import WAIT_S, eventually, wait_until
 
 DAY = 24 * 60
 OVERDUE, ENDED = "snakepit_schedule_overdue_seconds", "snakepit_jobs_ended_total"
@@ -253,6 +253,13 @@ def test_the_series_of_a_real_cluster_fire_the_alerts_about_schedules(check: Che
         samples = scrape(deployer.endpoints)
         return [value for name, value in samples.items() if all(part in name for part in parts)]
 
+    def scrape_once_only_stuck_is_late() -> dict[str, float]:
+        """The other schedule is late too, until its run has been skipped."""
+        samples = scrape(deployer.endpoints)
+        late = [name for name, value in samples.items() if name.startswith(OVERDUE) and value]
+        assert ['schedule="stuck"' in name for name in late] == [True]
+        return samples
+
     deployer, failed = Deployer(tmp_path), (ENDED, 'tool="run_payroll"', 'outcome="failed"')
     (tmp_path / "holds/reject-ann").touch()
     clock = Clock(tmp_path)
@@ -266,8 +273,7 @@ def test_the_series_of_a_real_cluster_fire_the_alerts_about_schedules(check: Che
         wait_until(lambda: min(values(*failed)) > 0)
         client.session(SESSION)["payroll.paused"] = True
         clock.skip_to_next_minute(cluster)
-        wait_until(lambda: any(values(OVERDUE, 'schedule="stuck"')))
-        after = scrape(deployer.endpoints)
+        after = eventually(scrape_once_only_stuck_is_late)
 
         # Only the waiting is extrapolated: what was late stays late for 20 minutes.
         series = running("a", 40)

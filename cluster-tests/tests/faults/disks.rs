@@ -208,7 +208,8 @@ async fn wait_until_writable(client: &Client, session: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_cluster_is_usable_again_after_deletions_and_after_archiving() {
     let archive = tempfile::tempdir().unwrap();
-    let spec = spec().set("limits.disk_reserve_bytes", 200 * MIB).set(
+    // Archiving leaves half of the reserve free, and flushes can take 100 MiB more after the last write.
+    let spec = spec().set("limits.disk_reserve_bytes", 400 * MIB).set(
         "audit.archive_dir",
         quoted(archive.path().to_str().unwrap()),
     );
@@ -227,7 +228,7 @@ async fn a_full_cluster_is_usable_again_after_deletions_and_after_archiving() {
     tokio::select! {
         () = remedies => {}
         // The cluster refuses writes when its nodes use 100 MiB, which is enough to fill the buffers of their stores.
-        () = limit_disks(&cluster, 300 * MIB) => {}
+        () = limit_disks(&cluster, 500 * MIB) => {}
     }
     cluster.verify().await;
 }

@@ -1,5 +1,6 @@
 """A shop's agent. The list `chat` is what the page shows, and `history` is what the model gets."""
 
+import asyncio
 import json
 import os
 from collections.abc import AsyncIterable
@@ -98,7 +99,8 @@ async def converse(session: AsyncSession) -> None:
         finally:
             turn = run.new_messages()
             # A prompt that the provider has rejected would make all later turns fail too.
-            if any(it.kind == "response" for it in turn) or current_job().stopped:
+            # Reading `stopped` here would add a journal entry, and `job.retry()` would only replay the error.
+            if any(it.kind == "response" for it in turn) or asyncio.current_task().cancelling():
                 await save_turn(session, MESSAGES.dump_python(turn, mode="json"))
 
 

@@ -17,6 +17,7 @@ import pytest
 
 from snakepit import Client, testing
 from snakepit._testing._node import Node
+from tests.frameworks import agent_stage
 from tests.jobs.nodes import running, state_at_end
 from tests.manual.agent_world import World
 from tests.manual.examples import Block, examples_of, read
@@ -187,6 +188,34 @@ def test_large_turns_leave_the_window(chat):
     chat.send("hello")
     wait_for_jobs(chat.session)
     assert chat.notes("model") == [["first"], ["hello"]]
+
+
+def test_a_retry_answers_a_message_whose_first_request_has_failed(tmp_path, monkeypatch):
+    monkeypatch.setenv("MODEL", "test")
+    recipe = runpy.run_path(str(write_module(tmp_path, read(PAGE, "Run agents")[0], "")))
+    world = agent_stage.World()
+    world.fail("model 0", agent_stage.refusal(401))
+    recipe["agent"].model = world.model("model")
+    with world.stage(recipe["send"], recipe["converse"]) as stage:
+        stage.client.call("send", stage.session, text="hello")
+        stage.client.run_jobs()
+        [failed] = stage.session.jobs(state="failed")
+        assert "history" not in stage.session
+        stage.result(stage.session.job(failed.name).retry())
+        assert len(stage.session["history"]) == 1
+    assert world.events == ["model 0"] * 2
+
+
+def test_a_stop_during_the_first_request_keeps_the_message(tmp_path, monkeypatch):
+    monkeypatch.setenv("MODEL", "test")
+    recipe = runpy.run_path(str(write_module(tmp_path, read(PAGE, "Run agents")[0], "")))
+    world = agent_stage.World()
+    world.hooks["model 0"] = world.stop_and_hang
+    recipe["agent"].model = world.model("model")
+    with world.stage(recipe["send"], recipe["converse"]) as stage:
+        stage.client.call("send", stage.session, text="hello")
+        stage.until(lambda: list(stage.session.jobs(state="cancelled")))
+        assert "hello" in str(stage.session["history"])
 
 
 @examples_of(PAGE, "Run agents", count=1)

@@ -106,7 +106,7 @@ async def _stoppable(self: object, run: Any) -> AsyncIterator[Any]:  # noqa: ARG
 
 
 def _warn_of_sub_agent(step: str) -> None:
-    hint = f'mark the tool with metadata={{"{DELEGATES}": True}}'
+    hint = f'move the tool\'s other I/O into steps, and mark it with metadata={{"{DELEGATES}": True}}'
     if step == "output":
         hint = "return the sub-agent's input as the output, and run it from the workflow"
     _warn(

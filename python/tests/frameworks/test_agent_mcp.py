@@ -10,10 +10,11 @@ import sys
 
 import pydantic_ai as ai
 import pytest
+from fastmcp import FastMCP
 from pydantic_ai.capabilities import Hooks
 from pydantic_ai.mcp import MCPToolset
 
-from snakepit import durable, workflow
+from snakepit import durable, until_stopped, workflow
 from snakepit._local import _ports
 from snakepit.errors import Refused
 from tests.frameworks import mcp_server, mcp_tools
@@ -118,6 +119,26 @@ def test_the_workflow_itself_cannot_use_the_server():
 
     with World().stage(run) as stage, pytest.raises(Refused, match=r"(?s)MCP server.*into a step"):
         stage.submit("run")
+
+
+def test_until_stopped_ends_a_slow_call():
+    server, world = FastMCP("slow"), World()
+
+    @server.tool
+    async def hang() -> None:
+        await world.stop_and_hang()
+
+    async def until_a_stop(_ctx, call, name, arguments):
+        return await until_stopped(call(name, arguments))
+
+    @workflow
+    async def run() -> None:
+        toolset = MCPToolset(server, process_tool_call=until_a_stop)
+        await world.agent("banker", [("hang", {})], toolsets=[toolset]).run("Go")
+
+    with world.stage(run) as stage:
+        assert stage.ended(stage.submit("run")) == "cancelled"
+    assert world.events == ["banker 0"]
 
 
 def test_other_toolsets_gain_no_steps():

@@ -54,6 +54,7 @@ def test_pickles_give_the_classes_of_today(file: Path) -> None:
         if typing.get_origin(loaded) is typing.Literal:
             # Unpickling builds a literal type anew, with the values that its release knew.
             assert set(typing.get_args(loaded)) <= set(typing.get_args(today[name])), name
+            assert file != FILES[-1] or loaded == today[name], name
         else:
             assert loaded is today[name] if "." in name else content(loaded) == content(today[name]), name
 

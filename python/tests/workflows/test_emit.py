@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import itertools
 import sys
 import threading
 import types
@@ -252,7 +253,7 @@ def test_a_stop_marks_only_the_step_that_it_has_cut(start):
 @step
 def speak(session, name):
     def tokens():
-        yield "Hel"
+        yield from "Hel"
         threading.Event().wait()
 
     for token in until_stopped(tokens()):
@@ -263,7 +264,8 @@ def speak(session, name):
 @step
 async def speak_async(session, name):
     async def request():
-        session.emit(name, "Hel")
+        for token in "Hel":
+            session.emit(name, token)
         await asyncio.Event().wait()
 
     await until_stopped(request())
@@ -293,7 +295,8 @@ def test_on_a_node_a_stop_interrupts_the_part_and_tokens_add_no_events():
             session["number"] = 1
             job = session.submit(tool, name=name)
             with job.stream() as stream:
-                assert next(iter(stream))["text"] == "Hel"
+                # The last tokens arrive, although none follows them.
+                assert "Hel" in itertools.accumulate(item["text"] for item in stream)
             job.stop()
             # The part for `number` is rejected, but the step keeps its result and its other writes.
             assert (state_at_end(job), session["ended"]) == ("succeeded", True)

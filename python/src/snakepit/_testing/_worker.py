@@ -8,7 +8,7 @@ import itertools
 import queue
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
@@ -164,6 +164,10 @@ class Worker:
             self._node.show_progress(attempt, fill_progress(Progress(), item))
         except errors.Refused as error:
             attempt.stop_reason = (CANCELLED, error.message)
+
+    def flush_drafts_later(self, flush: Callable[[], None]) -> None:
+        """Flush at once, so that a test's items don't depend on its timing."""
+        flush()
 
     def is_congested(self, _sequence: int) -> bool:
         """Never, because there is no connection."""

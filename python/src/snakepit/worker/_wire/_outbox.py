@@ -21,6 +21,8 @@ BATCH_BYTES_MAX: Final = 1024 * 1024
 _PROGRESS_INTERVAL_S: Final = 0.1
 # The longest time that an item of a job waits for others.
 _FLUSH_INTERVAL_S: Final = 0.004
+# The longest time that a step's tokens wait to be merged with its next ones.
+DRAFT_INTERVAL_S: Final = 0.04
 
 
 class Outbox:
@@ -64,6 +66,8 @@ class Outbox:
         # Whether `_flush` will run, so that a new item need not wake the loop.
         self._is_flush_planned = False
         self._flushed_at = 0.0
+        self._draft_flushes: deque[Callable[[], None]] = deque()
+        self._are_drafts_planned = False
 
     def post(self, item: Result | Chunk) -> None:
         """Send a result or a chunk. Can be called from any thread."""
@@ -118,6 +122,24 @@ class Outbox:
         if self._items.is_busy:
             self._are_items_due = True
             self._has_work.set()
+
+    def flush_drafts_later(self, flush: Callable[[], None]) -> None:
+        """Call a function on the loop within `DRAFT_INTERVAL_S`. Can be called from any thread.
+
+        All jobs share the timer, so that their drafts share a message, and their watches a read barrier.
+        """
+        self._draft_flushes.append(flush)
+        if not self._are_drafts_planned:
+            self._are_drafts_planned = True
+            with contextlib.suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(
+                    self._loop.call_later, DRAFT_INTERVAL_S, self._flush_drafts, context=self._context
+                )
+
+    def _flush_drafts(self) -> None:
+        self._are_drafts_planned = False
+        for _ in range(len(self._draft_flushes)):
+            self._draft_flushes.popleft()()
 
     def show_progress(self, progress: Progress) -> None:
         """Send an item of a job soon, unless a newer one replaces it. Can be called from any thread."""

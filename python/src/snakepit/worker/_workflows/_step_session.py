@@ -23,7 +23,7 @@ from snakepit.worker._jobs._hazards import warn_of_loss
 from snakepit.worker._workflows import _outcomes, _writes
 from snakepit.worker._workflows._journal import ClusterJournal
 from snakepit.worker._workflows._model import Changes, Outcome, StepCall
-from snakepit.worker._workflows._parts import DraftSender, Parts
+from snakepit.worker._workflows._parts import DraftSender, Parts, encode
 
 _MISSING: Final = object()
 _PART_ID_CHARS: Final = 16
@@ -100,11 +100,13 @@ class StepSession:
         """Add to this try's part of a list."""
         if session_id != self._invocation.call.session_id:
             raise Refused("a step can emit only to its job's session", hint="use append for other sessions")
+        # This can run the program's serializers, and the connection's loop needs the lock too.
+        encoded = encode(value, self._name)
         with self._sender.lock:
             # This precedes the check, so that `with_parts` can't miss a part that another thread begins.
             self._parts = self._parts or Parts(self._sender, self._name, self._part_id)
             self._check_open()
-            self._parts.add(name, value)
+            self._parts.add(name, encoded, is_data=not isinstance(value, str))
 
     def _part_id(self, name: str) -> str:
         return self._journal.derive(f"{self._key}>{name}")[:_PART_ID_CHARS]

@@ -47,7 +47,7 @@ pub struct ToolState {
     pub rate_left: Option<u64>,
     /// The number of its ready jobs.
     pub ready: u64,
-    /// Whether it returns a stream.
+    /// Whether it returns a stream, or is a workflow whose drafts have readers.
     pub streams: bool,
     /// The part of a slot that one of its jobs takes.
     pub shares: u32,

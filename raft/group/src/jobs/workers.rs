@@ -83,7 +83,7 @@ pub struct ToolOffer {
     pub running_max: u32,
     /// How often it may run in the cluster.
     pub rate: Option<Rate>,
-    /// Whether it returns a stream.
+    /// Whether it returns a stream, or is a workflow whose drafts have readers.
     pub streams: bool,
     /// Whether it should only get the jobs for which no other pool has a free slot.
     pub is_last_resort: bool,

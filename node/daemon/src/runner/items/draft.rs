@@ -33,6 +33,15 @@ impl<'a> DraftItem<'a> {
     }
 }
 
+/// Whether a workflow's item extends the text of a draft.
+pub(super) fn has_text(item: &Progress) -> bool {
+    let item = item
+        .value
+        .as_ref()
+        .and_then(|it| DraftItem::parse(&it.value));
+    item.is_some_and(|item| !item.text.is_empty())
+}
+
 /// The data in a workflow's item, which becomes the job's progress.
 pub(super) fn progress_of(item: Progress) -> Option<Progress> {
     let data = DraftItem::parse(&item.value.as_ref()?.value)?.data?;

@@ -6,6 +6,7 @@
 
 mod draft;
 mod run;
+mod streaming;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::draft::DraftItem;
 use self::run::Run;
+use self::streaming::StreamingWorkflows;
 use crate::locks::Locked as _;
 
 /// Metadata keys in a generator's result: the number of items, and the run that yielded them.
@@ -64,6 +66,7 @@ struct Buffers {
     finished: VecDeque<(Instant, Arc<str>, u32)>,
     /// Separate from `runs`, because a reader can arrive before its attempt starts.
     readers: HashMap<String, watch::Sender<()>>,
+    streaming: StreamingWorkflows,
 }
 
 #[derive(Clone, Debug)]
@@ -78,6 +81,8 @@ struct RunSink {
 pub(super) struct RunGuard {
     sink: RunSink,
     yields: bool,
+    /// The tool's name, if it is a workflow.
+    workflow: Option<String>,
 }
 
 struct ItemReader {
@@ -179,7 +184,16 @@ impl ItemBuffers {
         buffers.remove(&sink.id);
         buffers.runs.insert(sink.id.clone(), Run::new(run));
         buffers.wake(&sink.id);
-        RunGuard { sink, yields }
+        RunGuard {
+            sink,
+            yields,
+            workflow: is_workflow.then(|| call.tool().to_owned()),
+        }
+    }
+
+    /// Whether a tool is a workflow whose text usually has a reader.
+    pub(super) fn is_streaming_workflow(&self, tool: &str) -> bool {
+        self.0.locked().streaming.contains(tool)
     }
 
     /// Streams an attempt's items in batches. The first batch arrives immediately, even if it is empty. The stream
@@ -219,10 +233,12 @@ impl ItemSink for RunSink {
     fn push(&self, item: &Progress) {
         let mut buffers = self.buffers.0.locked();
         let item_bytes_max = buffers.item_bytes_max;
+        let is_read_draft = self.is_workflow && buffers.readers.contains_key(&*self.id);
         buffers.update(&self.id, self.run, |run| {
             // A cancelled function may keep yielding for a while.
             if !run.is_finished {
                 run.push(item, item_bytes_max);
+                run.has_streamed = run.has_streamed || (is_read_draft && draft::has_text(item));
             }
         });
         buffers.evict();
@@ -243,10 +259,15 @@ impl Drop for RunGuard {
             buffers, id, run, ..
         } = &self.sink;
         let (mut buffers, mut keep) = (buffers.0.locked(), self.yields);
+        let mut has_streamed = false;
         buffers.update(id, *run, |run| {
             run.is_finished = true;
             keep |= run.next > 0;
+            has_streamed = run.has_streamed;
         });
+        if let Some(tool) = self.workflow.take() {
+            buffers.streaming.record_attempt(tool, has_streamed);
+        }
         if !keep {
             return buffers.remove(id);
         }

@@ -26,6 +26,8 @@ pub(super) struct Run {
     /// The memory used by the pages.
     pub bytes: usize,
     pub is_finished: bool,
+    /// Whether it is a workflow's, and has sent text while it had a reader.
+    pub has_streamed: bool,
     pages: VecDeque<Page>,
 }
 

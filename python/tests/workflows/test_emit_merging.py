@@ -23,13 +23,14 @@ class Connection:
         self.now = 1000.0
         self.items = []
         self.flushes = []
+        self.is_full = False
         self.sender = DraftSender(types.SimpleNamespace(sequence=1, item_count=0), self)
 
     def monotonic(self):
         return self.now
 
     def is_congested(self, _sequence):
-        return False
+        return self.is_full
 
     def send_item(self, item, _bytes):
         self.items.append(json.loads(item[3]))
@@ -69,6 +70,14 @@ def test_only_tokens_in_quick_succession_wait(connection):
     assert connection.texts() == ["a", "bc", "d", "e", "x" * 20_000]
 
 
+@pytest.mark.parametrize("start", ["", {"by": "assistant"}])
+def test_the_first_text_never_waits(connection, start):
+    parts = Parts(connection.sender, "answer", str)
+    for value in (start, "", "a", "b"):
+        emit(parts, "chat", value)
+    assert connection.texts() == [None if start else "", "a"]
+
+
 @pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + CASES))
 def test_after_each_tick_the_items_add_up_to_what_was_emitted(connection, seed):
     print(f"SNAKEPIT_SEED={seed}")
@@ -93,13 +102,26 @@ def test_after_each_tick_the_items_add_up_to_what_was_emitted(connection, seed):
             connection.tick()
             assert read(connection.items) == (emitted, progress)
 
+    # What congestion keeps from the drafts is still saved.
+    connection.is_full = dice.random() < 0.5
+    for step, parts in steps.items():
+        emitted.setdefault(f"{step}/chat", {"text": ""})["text"] += "end"
+        emit(parts, "chat", "end")
+        items = parts.items(is_interrupted=False).values()
+        saved = {key: it | {"id": key, "step": step} for key, it in emitted.items() if key.startswith(step)}
+        assert {item["id"]: item for item in items} == saved
+        parts.confirm()
+    connection.tick()
+    assert read(connection.items)[0] == {}
+
 
 def read(items):
     """The open drafts, and the job's progress."""
     drafts, counts, progress = {}, {}, None
     for item in items:
-        if "discard" in item:
-            del drafts[item["id"]], counts[item["id"]]
+        if "n" not in item:
+            drafts.pop(item["id"], None)
+            counts.pop(item["id"], None)
             continue
         assert item["n"] == counts.get(item["id"], 0)
         counts[item["id"]] = item["n"] + 1

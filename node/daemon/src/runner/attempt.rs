@@ -77,7 +77,7 @@ impl JobExecutor {
         let (mut call, uses_prefetch, yields) =
             call.map_err(|failure| stop_for_unreadable_arguments(self.replica.id(), failure))?;
         let emits = is_workflow(reservation.provider());
-        let _items = self.items.begin(&call, attempt.runs, yields, emits);
+        let items = self.items.begin(&call, attempt.runs, yields, emits);
         let is_streamed = call.request.metadata.remove(STREAMED_KEY).is_some();
         let mut permit = None;
         if uses_prefetch {
@@ -111,6 +111,10 @@ impl JobExecutor {
         let limit = Duration::from_millis(attempt.rules.timeout_ms);
         match self.dispatcher.run_locally(with_arguments).await {
             Ok(mut response) => {
+                if emits && let Some(has_streamed) = items.has_streamed() {
+                    let workflows = &self.catalog.streaming_workflows;
+                    workflows.record_attempt(call.tool(), &call.request.session_id, has_streamed);
+                }
                 if response.metadata.contains_key(ITEM_COUNT_KEY) {
                     let run = attempt.runs.to_string();
                     response.metadata.insert(RUN_KEY.into(), run);

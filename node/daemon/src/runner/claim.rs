@@ -56,7 +56,7 @@ impl JobExecutor {
             is_default: !capacity.kind.is_external() || is_default(&tool.name),
             running_max: tool.durable.running_max,
             rate: rate_of(tool.durable).map(|own| self.lowest_rate(&tool.name, &pool, own)),
-            streams: tool.streams || self.items.is_streaming_workflow(&tool.name),
+            streams: tool.streams || self.catalog.streaming_workflows.contains(&tool.name),
             is_last_resort: tool.is_last_resort,
             name: tool.name,
         };

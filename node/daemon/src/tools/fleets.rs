@@ -87,6 +87,7 @@ impl Fleets {
             replica,
             pools,
             peers,
+            ..
         } = &*self.catalog;
         let saved = self.saved.locked();
         let mut fleets = pools.fleet_tools();

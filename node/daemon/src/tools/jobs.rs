@@ -340,7 +340,7 @@ impl Catalog {
             running_left: (running_max > 0).then(|| running_max.saturating_sub(jobs.running)),
             rate_left: self.rate(tool, pool).is_some_and(binds).then_some(0),
             ready: jobs.ready,
-            streams: spec.only_streams(),
+            streams: spec.only_streams() || self.streaming_workflows.contains(tool),
             ..ToolState::default()
         };
         let judge = |load: Load| {

@@ -11,6 +11,7 @@
 //! | `releases` | Installs deployed code, and decides rollouts |
 //! | `schedules` | Checks a pool's schedules before they take effect |
 //! | `job_check` | Predicts what new code would do to open jobs |
+//! | `streaming` | Learns which workflows stream to readers |
 
 mod catalog;
 mod cluster_pools;
@@ -21,6 +22,7 @@ mod last_worker;
 pub(crate) mod placement;
 mod releases;
 mod schedules;
+mod streaming;
 mod versions;
 
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use snakepit_pool::Pools;
 pub(crate) use self::catalog::{ListedTool, rate_limit, supports_prefetch};
 pub(crate) use self::cluster_pools::{ClusterPools, check_definition, prepare_settings};
 pub(crate) use self::releases::interpreter;
+use self::streaming::StreamingWorkflows;
 pub(crate) use self::versions::{Version, view_of};
 use crate::peers::Peers;
 use crate::replica::Replica;
@@ -39,6 +42,7 @@ pub(crate) struct Catalog {
     pub(crate) replica: Arc<Replica>,
     pub(crate) pools: Pools,
     pub(crate) peers: Peers,
+    pub(crate) streaming_workflows: StreamingWorkflows,
 }
 
 impl Catalog {
@@ -47,6 +51,7 @@ impl Catalog {
             replica,
             pools,
             peers,
+            streaming_workflows: StreamingWorkflows::default(),
         })
     }
 }

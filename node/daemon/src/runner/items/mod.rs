@@ -6,7 +6,6 @@
 
 mod draft;
 mod run;
-mod streaming;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +24,6 @@ use tokio::time::Instant;
 
 pub(crate) use self::draft::DraftItem;
 use self::run::Run;
-use self::streaming::StreamingWorkflows;
 use crate::locks::Locked as _;
 
 /// Metadata keys in a generator's result: the number of items, and the run that yielded them.
@@ -66,7 +64,6 @@ struct Buffers {
     finished: VecDeque<(Instant, Arc<str>, u32)>,
     /// Separate from `runs`, because a reader can arrive before its attempt starts.
     readers: HashMap<String, watch::Sender<()>>,
-    streaming: StreamingWorkflows,
 }
 
 #[derive(Clone, Debug)]
@@ -81,8 +78,6 @@ struct RunSink {
 pub(super) struct RunGuard {
     sink: RunSink,
     yields: bool,
-    /// The tool's name, if it is a workflow.
-    workflow: Option<String>,
 }
 
 struct ItemReader {
@@ -184,16 +179,7 @@ impl ItemBuffers {
         buffers.remove(&sink.id);
         buffers.runs.insert(sink.id.clone(), Run::new(run));
         buffers.wake(&sink.id);
-        RunGuard {
-            sink,
-            yields,
-            workflow: is_workflow.then(|| call.tool().to_owned()),
-        }
-    }
-
-    /// Whether a tool is a workflow whose text usually has a reader.
-    pub(super) fn is_streaming_workflow(&self, tool: &str) -> bool {
-        self.0.locked().streaming.contains(tool)
+        RunGuard { sink, yields }
     }
 
     /// Streams an attempt's items in batches. The first batch arrives immediately, even if it is empty. The stream
@@ -253,21 +239,26 @@ impl ItemSink for RunSink {
     }
 }
 
+impl RunGuard {
+    /// Whether a workflow's run has sent text to a reader. `None` if it has a reader but no text, which says nothing: the
+    /// attempts of a chat can also just wait for an approval.
+    pub(super) fn has_streamed(&self) -> Option<bool> {
+        let (buffers, id) = (self.sink.buffers.0.locked(), &*self.sink.id);
+        let has_streamed = buffers.runs.get(id).is_some_and(|run| run.has_streamed);
+        (has_streamed || !buffers.readers.contains_key(id)).then_some(has_streamed)
+    }
+}
+
 impl Drop for RunGuard {
     fn drop(&mut self) {
         let RunSink {
             buffers, id, run, ..
         } = &self.sink;
         let (mut buffers, mut keep) = (buffers.0.locked(), self.yields);
-        let mut has_streamed = false;
         buffers.update(id, *run, |run| {
             run.is_finished = true;
             keep |= run.next > 0;
-            has_streamed = run.has_streamed;
         });
-        if let Some(tool) = self.workflow.take() {
-            buffers.streaming.record_attempt(tool, has_streamed);
-        }
         if !keep {
             return buffers.remove(id);
         }

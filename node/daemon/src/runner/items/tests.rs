@@ -113,25 +113,18 @@ fn items_expire_after_their_run() {
 }
 
 #[test]
-fn a_workflow_streams_while_half_of_its_attempts_send_text_to_a_reader() {
-    const TEXT: &str = r#"{"id":"a","n":0,"text":"Hel"}"#;
-    const DATA: &str = r#"{"id":"a","n":0,"data":1}"#;
-    let buffers = small_buffers();
-    let mut call = ToolCall::default();
-    call.request.tool_name = "answer".into();
-    let mut streams_after = |attempts: u32, item: &str, is_read: bool| {
-        for _ in 0..attempts {
-            call.call_id.push('x');
-            let _reader = is_read.then(|| reader(&buffers, &call.call_id));
-            push(&buffers.begin(&call, 0, false, true), 1, item);
-        }
-        buffers.is_streaming_workflow("answer")
-    };
-    assert!(!streams_after(20, TEXT, false));
-    assert!(!streams_after(20, DATA, true));
-    assert!(!streams_after(7, TEXT, true));
-    assert!(streams_after(1, TEXT, true));
-    assert!(!buffers.is_streaming_workflow("other"));
-    assert!(streams_after(8, TEXT, false));
-    assert!(!streams_after(1, TEXT, false));
+fn a_workflow_has_streamed_if_it_has_sent_text_to_a_reader() {
+    let (text, data) = (r#"{"id":"a","text":"Hel"}"#, r#"{"id":"a","data":1}"#);
+    for (item, is_read, expected) in [
+        (text, true, Some(true)),
+        (text, false, Some(false)),
+        (data, true, None),
+        (data, false, Some(false)),
+    ] {
+        let buffers = small_buffers();
+        let _reader = is_read.then(|| reader(&buffers, ""));
+        let run = buffers.begin(&ToolCall::default(), 0, false, true);
+        push(&run, 1, item);
+        assert_eq!(run.has_streamed(), expected, "{item}, {is_read}");
+    }
 }

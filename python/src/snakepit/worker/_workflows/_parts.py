@@ -1,4 +1,4 @@
-"""What a step emits. Readers see it at once as a draft, and it is saved only with the step's end.
+"""What a step emits. Readers see it as a draft, and it is saved only with the step's end.
 
 A draft travels as items of the job. Each is a JSON object with the part's `id`, and one of these:
 
@@ -47,14 +47,15 @@ class _Part:
     def next_item(self) -> bytes:
         """The members of an item with all that is new."""
         members = [b'"n":%d' % self.item_count]
-        if text := self.text[self.sent_bytes :]:
-            members.append(b'"text":"%b"' % text)
+        text = self.text[self.sent_bytes :]
+        if text or not self.has_new_data:
+            members.append(b'"text":"%b"' % bytes(text))
         if self.has_new_data:
             members.append(self.data)
         if not self.item_count:
             members.append(self._names)
         self.item_count += 1
-        self.sent_bytes = len(self.text)
+        self.sent_bytes += len(text)
         self.has_new_data = False
         return b",".join(members)
 
@@ -73,8 +74,12 @@ class DraftSender:
         self.lock = threading.RLock()
 
     def add(self, part: _Part, *, is_data: bool) -> None:
-        """Send what is new in a part. Its first value leaves at once, and so does any after a pause."""
+        """Send what is new in a part. Its start and first text leave at once, as does any after a pause."""
         assert self._outbox is not None  # noqa: S101
+        unsent_bytes = len(part.text) - part.sent_bytes
+        if part.has_gap or (part.item_count and not (unsent_bytes or is_data)):
+            return
+        is_first = not part.item_count or (unsent_bytes and not part.sent_bytes)
         is_planned = bool(self._unsent)
         if is_data:
             # The last data among the items becomes the job's progress.
@@ -83,7 +88,7 @@ class DraftSender:
         now = time.monotonic()
         follows_pause = now - self._emitted_at >= DRAFT_INTERVAL_S
         self._emitted_at = now
-        if follows_pause or not part.item_count or len(part.text) - part.sent_bytes > _UNSENT_BYTES_MAX:
+        if is_first or follows_pause or unsent_bytes > _UNSENT_BYTES_MAX:
             self._flush()
         elif not is_planned:
             self._outbox.flush_drafts_later(self._flush)
@@ -143,7 +148,7 @@ class Parts:
         with self._sender.lock:
             return {
                 name: {"id": part.id, "step": self._step}
-                | _encoding.decode_json(b'{"text":"%b"}' % part.text)
+                | _encoding.decode_json(b'{"text":"%b"}' % bytes(part.text))
                 | _encoding.decode_json(b"{%b}" % part.data)
                 | mark
                 for name, part in self._parts.items()

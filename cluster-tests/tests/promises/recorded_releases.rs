@@ -159,6 +159,17 @@ fn killed_nodes_of_format_9_open() {
     opens("format-9", "cluster", &[]);
 }
 
+/// This also checks the removals of history, and finishes the journals again in the restored archive.
+#[test]
+fn a_stopped_node_of_format_10_opens() {
+    opens("format-10", "stopped", &[]);
+}
+
+#[test]
+fn killed_nodes_of_format_10_open() {
+    opens("format-10", "cluster", &[]);
+}
+
 /// Unpack a recorded cluster.
 fn unpack(format: &str, name: &str, folder: &Path) {
     let archive = earlier().join(format).join(format!("{name}.tar.xz"));

@@ -64,7 +64,7 @@ spec:
                   matchLabels: {app: snakepit}
       containers:
         - name: node
-          image: localhost/snakepit:0.10.0
+          image: localhost/snakepit:0.11.0
           imagePullPolicy: IfNotPresent
           args: [node]
           # With the pod's settings above, this meets the Pod Security level `restricted`.

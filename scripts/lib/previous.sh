@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The previous release, for the test of mixed clusters. It is built once per machine, by its own scripts.
-previous_commit=913a022b3f5b6d82df9e272d03956d12234bba5c
+previous_commit=69dcd21afe8b53c7255a0e1b8dc3317aa8fd05f4
 previous_dir=$cache/release-${previous_commit:0:8}
 
 need_previous() {

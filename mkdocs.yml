@@ -13,10 +13,8 @@ validation:
   absolute_links: warn
   unrecognized_links: warn
   anchors: warn
-# Released programs print these paths, so each has a short page that points to the new location.
 # Only contributors need the list of recordings.
 not_in_nav: |
-  /docs/*.md
   /cluster-tests/earlier/README.md
 
 theme:
@@ -93,7 +91,6 @@ nav:
       - Backup and restore: docs/operations/backup.md
       - Continuous backup: docs/operations/backup-continuous.md
       - Upgrades: docs/operations/upgrade.md
-      - Upgrades from older versions: docs/operations/upgrade-older.md
       - Capacity planning: docs/operations/capacity.md
       - Runbooks: docs/operations/operating.md
       - Auditing: docs/operations/evidence.md

@@ -134,10 +134,16 @@ def test_install(user: User, tmp_path: Path, wheels: list[Path]) -> None:
 
 
 def test_tutorial(user: User, tmp_path: Path, wheels: list[Path]) -> None:
-    # pip would compile this wheel from the clone.
-    [wheel] = wheels[0].parent.glob("from-source/*.whl")
-    user.environment["CLONE"] = str(wheel)
-    output = user.follow(TUTORIAL, tmp_path / "snakepit-env/bin/python")
+    # A clone after the demo. Unlike ours, its environment lacks the packages that the page must install.
+    clone = tmp_path / "clone"
+    (clone / "target/debug").mkdir(parents=True)
+    (clone / "target/debug/snakepit").symlink_to(os.environ["SNAKEPIT_BIN"])
+    python = clone / ".venv/bin/python"
+    venv.create(clone / ".venv", symlinks=True)
+    [package] = wheels[0].parent.glob("snakepit_cluster-*.whl")
+    user.run(*PIP, "--python", str(python), "install", "--quiet", "--no-compile", str(package), "pip")
+    user.environment["CLONE"] = str(clone)
+    output = user.follow(TUTORIAL, python)
     assert '"paid"\n40\n' in output
     assert "1 passed" in output
     assert re.search(r'^checkout@order-17 .* "Ship this order\?"', output, re.MULTILINE)

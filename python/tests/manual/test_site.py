@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import subprocess
 import threading
@@ -72,17 +71,6 @@ def test_links_to_source_files_show_their_text(site: Path) -> None:
     assert (site / "packaging/Containerfile.txt").read_text() == (
         ROOT / "packaging/Containerfile"
     ).read_text()
-
-
-def test_pointers_to_moved_pages_are_not_in_the_navigation_or_the_search(site: Path) -> None:
-    index = json.loads((site / "search/search_index.json").read_text())
-    searched = {entry["location"].partition("#")[0] for entry in index["docs"]}
-    assert "docs/operations/pools.html" in searched
-    for page in ROOT.glob("docs/*.md"):
-        name = html_name(f"docs/{page.name}")
-        assert (site / name).exists()
-        assert name not in searched
-        assert f'href="{name}"' not in (site / "index.html").read_text()
 
 
 def test_the_search_finds_an_option_as_it_is_typed(address, browser):  # noqa: F811

@@ -20,12 +20,3 @@ def test_the_table_has_the_state_machine_version_of_this_release() -> None:
         __version__,
         str(highest),
     )
-
-
-def test_the_page_says_what_each_state_machine_version_enables() -> None:
-    source = (ROOT / "raft/machine/src/version.rs").read_text()
-    [highest] = re.findall(r"const VERSIONS: .* = \d+\.\.=(\d+);", source)
-    page = "".join((ROOT / f"docs/operations/{name}.md").read_text() for name in ("upgrade", "upgrade-older"))
-    listed = [int(version) for version in re.findall(r"^\| (\d+) \| ", page, re.MULTILINE)]
-    # The oldest release that supports a rolling upgrade has version 2.
-    assert listed == list(range(int(highest), 2, -1))

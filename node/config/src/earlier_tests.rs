@@ -24,14 +24,14 @@ fn load_text(text: &str) -> Settings {
 /// The folders with recorded settings from earlier releases.
 fn releases() -> Vec<PathBuf> {
     let earlier = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-tests/earlier");
-    let releases = (0..=9).map(|number| Path::new(earlier).join(format!("format-{number}")));
+    let releases = (0..=10).map(|number| Path::new(earlier).join(format!("format-{number}")));
     releases.collect()
 }
 
 #[test]
 fn recorded_settings_files_load() {
     for release in releases() {
-        for file in ["settings/all.toml", "programs/node.toml"] {
+        for file in ["settings/all.toml", "settings/example.toml"] {
             load(Some(&release.join(file)), &[]).unwrap();
         }
     }

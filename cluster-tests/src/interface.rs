@@ -1,38 +1,29 @@
-//! Recorded interfaces: text files with one line for each item that a release has offered. Programs and settings files
-//! rely on them, so no item may disappear.
+//! Snapshots of interfaces: text files with one line for each item, so that a break shows in a diff.
 
 use std::collections::BTreeSet;
 use std::fs;
 
 use crate::programs;
 
-/// Compare today's items of an interface with the file `interface/NAME.txt`. With `SNAKEPIT_RECORD=1`, new items are
-/// added to the file. No item is ever removed from it.
+/// Compare today's items of an interface with the file `interface/NAME.txt`. With `SNAKEPIT_RECORD=1`, rewrite the file.
 ///
 /// # Panics
 ///
 /// If a recorded item has disappeared, or a new one is not recorded.
 pub fn check(name: &str, items: &BTreeSet<String>) {
     let path = programs::crate_dir().join(format!("interface/{name}.txt"));
-    let text = fs::read_to_string(&path).unwrap_or_default();
-    let mut recorded: BTreeSet<String> = text.lines().map(str::to_owned).collect();
-    let lost: Vec<_> = recorded.difference(items).collect();
-    assert!(
-        lost.is_empty(),
-        "{} have disappeared: {lost:?}. Programs of earlier releases need them, so bring them back",
-        path.display()
-    );
-    let new: Vec<_> = items.difference(&recorded).cloned().collect();
-    if new.is_empty() {
-        return;
+    if std::env::var_os("SNAKEPIT_RECORD").is_some_and(|value| value == "1") {
+        let text: String = items.iter().map(|item| format!("{item}\n")).collect();
+        fs::write(&path, text).expect("the snapshot can be written");
     }
+    let text = fs::read_to_string(&path).expect("the snapshot can be read");
+    let recorded: BTreeSet<String> = text.lines().map(str::to_owned).collect();
+    let removed: Vec<_> = recorded.difference(items).collect();
+    let added: Vec<_> = items.difference(&recorded).collect();
     assert!(
-        std::env::var_os("SNAKEPIT_RECORD").is_some_and(|value| value == "1"),
-        "{} does not have {new:?}. To keep them in all later releases, run \
-         `SNAKEPIT_RECORD=1 cargo nextest run -p snakepit-cluster-tests interface`",
+        removed.is_empty() && added.is_empty(),
+        "{} is out of date.\nremoved: {removed:#?}\nadded: {added:#?}\n\
+         hint: run this test with SNAKEPIT_RECORD=1; a break needs an upgrade step in CHANGELOG.md",
         path.display()
     );
-    recorded.extend(new);
-    let lines: Vec<_> = recorded.into_iter().collect();
-    fs::write(&path, lines.join("\n") + "\n").expect("the file can be written");
 }

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.api.client import Api
 from tests.mcp.clients import packages
-from tests.package.test_interface import _recorded
+from tests.package import interface
 from tests.support.real_nodes import local_cluster, needs_nodes
 
 RIGHTS = Path(__file__).parents[3] / "cluster-tests/tests/access/http_rights.txt"
@@ -125,7 +125,7 @@ def test_recorded_names_stay(api):
             today.update(
                 fields(schema, f"{line} {name}", schemas, is_response=name in operation["responses"])
             )
-    assert [line for line in _recorded("http.txt", today) if line not in today] == []
+    interface.check("http", today)
 
 
 @needs_nodes

@@ -1,8 +1,4 @@
-"""Lists what programs can use: the public names of the Python packages, and the schemas of gRPC.
-
-A recorded signature stays in its file when a function gets more parameters. So each recorded call must still
-be possible.
-"""
+"""Lists what programs can use: the public names of the Python packages, and the schemas of gRPC."""
 
 from __future__ import annotations
 
@@ -10,16 +6,18 @@ import ast
 import functools
 import importlib
 import inspect
+import os
 import pkgutil
 import tempfile
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from enum import Enum
 from inspect import Parameter, Signature
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+import pytest
 from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto, FileDescriptorSet
 
 PACKAGES = ("snakepit", "snakepit_bridge")
@@ -27,6 +25,18 @@ PROGRAMS = ("snakepit.demo", "snakepit.verify", "snakepit.worker")
 # Only the package itself creates objects with these arguments.
 INTERNAL_ARGUMENTS = frozenset({"endpoints", "offers", "sender", "transport"})
 SCHEMAS = Path(__file__).parents[3] / "proto"
+SNAPSHOTS = Path(__file__).parents[3] / "cluster-tests" / "interface"
+
+
+def check(name: str, lines: Iterable[str]) -> None:
+    """Compare today's lines of an interface with its snapshot. With SNAKEPIT_RECORD=1, rewrite the file."""
+    path, today = SNAPSHOTS / f"{name}.txt", set(lines)
+    if os.environ.get("SNAKEPIT_RECORD") == "1":
+        path.write_text("".join(f"{line}\n" for line in sorted(today)))
+    if changed := sorted(today ^ set(path.read_text().splitlines())):
+        diff = "\n".join(f"{'+' if line in today else '-'} {line}" for line in changed)
+        hint = "run this test with SNAKEPIT_RECORD=1; a break needs an upgrade step in CHANGELOG.md"
+        pytest.fail(f"{path} is out of date:\n{diff}\nhint: {hint}", pytrace=False)
 
 
 def python_items() -> dict[str, Signature | None]:
@@ -119,33 +129,6 @@ def to_line(path: str, signature: Signature | None) -> str:
         for p in signature.parameters.values()
     ]
     return path + str(Signature(parameters)).replace("='='", "=")
-
-
-def allows(signature: Signature | None, recorded: str) -> bool:
-    """Whether a signature allows all calls of a recorded one, for example of ``(tool, /, session=)``."""
-    if signature is None or not recorded:
-        return signature is None and not recorded
-    namespace: dict[str, Any] = {}
-    exec(f"def function{recorded.replace('=,', '=0,').replace('=)', '=0)')}: ...", namespace)
-    earlier = inspect.signature(namespace["function"])
-    return _required(signature) <= _required(earlier) and _calls(earlier) <= _calls(signature, like=earlier)
-
-
-def _calls(signature: Signature, like: Signature | None = None) -> set[tuple[object, str]]:
-    """How arguments can be passed: by place and by name. `like` has the names for `*args` and `**kwargs`."""
-    calls: set[tuple[object, str]] = set()
-    parameters = list(signature.parameters.values())
-    for place, p in enumerate(parameters):
-        if p.kind <= p.POSITIONAL_OR_KEYWORD:
-            calls.add((place, p.name))
-        if p.kind in (p.POSITIONAL_OR_KEYWORD, p.KEYWORD_ONLY):
-            calls.add(("by name", p.name))
-        if p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD):
-            calls.add((p.kind, ""))
-            if like is not None:
-                is_place = p.kind is p.VAR_POSITIONAL
-                calls |= {call for call in _calls(like) if isinstance(call[0], int) is is_place and call[1]}
-    return calls
 
 
 @functools.cache

@@ -6,14 +6,11 @@
 from __future__ import annotations
 
 import sys
-from pathlib import Path
 
 from bench_lib import singles
 from bench_lib.main import main
 
 if __name__ == "__main__":
-    # Links to this file, such as compare.py, run the benchmark of their name. They are promised commands.
-    name = Path(sys.argv[0]).stem
-    if name not in singles.SUBJECTS and sys.argv[1:] and sys.argv[1] in singles.SUBJECTS:
-        name = sys.argv.pop(1)
-    sys.exit(singles.run(name) if name in singles.SUBJECTS else main((__doc__ or "").partition("\n\n")[0]))
+    if sys.argv[1:] and sys.argv[1] in singles.SUBJECTS:
+        sys.exit(singles.run(sys.argv.pop(1)))
+    sys.exit(main((__doc__ or "").partition("\n\n")[0]))

@@ -113,8 +113,6 @@ def test_only_the_first_outage_after_a_restore_ignores_the_cap(server: RealNode,
     assert grace_ms(restores=False) == 2500
     cli.run("log", "verify")
     cli.run("log", "export", "--out", export)
-    manifest = json.loads((tmp_path / "export.manifest.json").read_text())
-    assert manifest["format"] == "snakepit-export/7"
     subprocess.run([sys.executable, "-m", "snakepit.verify", export], check=True, timeout=WAIT_S)
 
 

@@ -74,7 +74,7 @@ def each(nodes: LocalCluster) -> Iterator[list[Client]]:
 def pool(cli: Commands, folder: Path, name: str, *options: str, code: int = 0) -> Iterator[str]:
     add = ("pool", "add", name, "--adapter", "mine.Tools", "--size", 1, "--python", sys.executable)
     try:
-        yield cli.run(*add, "--cwd", folder, *(options or ("--wait", "60s")), code=code)[1]
+        yield cli.run(*add, "--set", f"cwd={folder}", *(options or ("--wait", "60s")), code=code)[1]
     finally:
         cli.run("pool", "rm", name)
 

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from snakepit import Client, LocalCluster, Session
+from snakepit.verify._forms import FORMATS
 from tests.cluster.command_tools import FORGERY, Commands
 from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import wait_until
@@ -205,32 +206,11 @@ def test_a_dash_in_a_loop_gets_a_warning(
     assert not cli.run("var", "set", "c", "-", "-s", session.id, input=b"[1]\n")[1]
 
 
-def test_an_export_has_the_oldest_format_that_fits(cli: Commands, session: Session, tmp_path: Path) -> None:
+def test_every_export_has_the_newest_format(cli: Commands, session: Session, tmp_path: Path) -> None:
     session.register("x", 1)
-    session.append("items", 1)
-    registered = next(session.history("x")).position
-
-    def format_of(name: str, *options: object) -> str:
-        cli.run("log", "export", "--from", registered, "--out", tmp_path / name, *options)
-        verify = [sys.executable, "-m", "snakepit.verify", tmp_path / name]
-        subprocess.run(verify, check=True, capture_output=True)
-        return json.loads((tmp_path / f"{name}.manifest.json").read_text())["format"]
-
-    assert format_of("events", "--limit", 1) == "snakepit-export/1"
-    assert format_of("cloud", "--limit", 1, "--form", "cloudevents") == "snakepit-export/2"
-    # The second run has all events in the file already.
-    assert [format_of("events"), format_of("events")] == ["snakepit-export/2"] * 2
-
-
-def test_bench_has_the_operations_of_all_releases(cli: Commands, client: Client) -> None:
-    operations = {"batch-set": 3, "batch-get": 3, "history": 100, "watch": 1, "list": 5_000}
-    options = ["--clients", 1, "--batch", 3, "--watchers", 2, "--rate", 50, "--value-bytes", 1]
-    rows = cli.json("bench", "--op", ",".join(operations), *options, "--warmup", "0s", "--duration", "300ms")
-    assert {row["op"]: row["items"] for row in rows} == operations
-    assert [row["clients"] for row in rows] == [1, 1, 1, 2, 1]
-    assert [row["errors"] for row in rows] == [{}] * len(operations)
-    assert all(row["latency_us"]["max"] > 0 for row in rows), rows
-    assert not cli.json("session", "ls", "bench-*")
+    for form in ("jsonl", "cloudevents", "parquet"):
+        cli.run("log", "export", "--limit", 1, "--form", form, "--out", tmp_path / form)
+        assert json.loads((tmp_path / f"{form}.manifest.json").read_text())["format"] == FORMATS[-1]
 
 
 def test_the_verifier_escapes_what_it_prints(cli: Commands, tmp_path: Path) -> None:

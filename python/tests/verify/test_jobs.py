@@ -28,7 +28,6 @@ def test_exports_with_each_event_of_jobs_verify(tmp_path: Path) -> None:
         wait_until(lambda: stopped.status().state == "running")
         stopped.stop()
         wait_until(lambda: stopped.status().has_ended)
-        snakepit_log(cluster, "export", "--out", str(tmp_path / "early"))
         asking = session.submit("ask_and_delegate")
         wait_until(lambda: asking.status().questions)
         asking.answer(asking.status().questions[0].id, b"\x00\xff")
@@ -48,6 +47,3 @@ def test_exports_with_each_event_of_jobs_verify(tmp_path: Path) -> None:
     options = [line["change"]["options"] for line in lines if line["event"] == "JobSubmitted"]
     given = {"idempotent": None, "retries": 1, "retry_delay_ms": 50, "timeout_ms": None}
     assert options == [None, given, None, None, given]
-    for name, version in (("early", 3), ("jsonl", 5)):
-        manifest = json.loads((tmp_path / f"{name}.manifest.json").read_text(encoding="utf-8"))
-        assert manifest["format"] == f"snakepit-export/{version}"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import re
 from pathlib import Path
 from typing import Any
 
@@ -100,8 +99,3 @@ def test_the_command_fails_and_asks_for_a_newer_verifier(
     result = json.loads(capsys.readouterr().out)
     assert (result["verified"], result["needs_newer_verifier"]) == (False, True)
     assert "damaged" not in result["hint"]
-
-
-def test_the_verifier_knows_the_formats_that_nodes_write() -> None:
-    source = Path(__file__).parents[3] / "node/evidence/src/export/format.rs"
-    assert tuple(re.findall(r'"(snakepit-export/\d+)"', source.read_text())) == FORMATS

@@ -212,7 +212,6 @@ def test_logs_and_receipts_name_the_approver(office, tmp_path):
     assert "asked web/staff-*, except its submitter" in timeline
     assert "received the answer of web/staff-eve" in timeline
     office.cli("ops", "log", "export", "--out", str(tmp_path / "all.jsonl"))
-    assert "snakepit-export/6" in (tmp_path / "all.jsonl.manifest.json").read_text()
     verify(tmp_path / "all.jsonl")
 
 

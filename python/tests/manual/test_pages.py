@@ -140,8 +140,9 @@ def test_tutorial(user: User, tmp_path: Path, wheels: list[Path]) -> None:
     (clone / "target/debug/snakepit").symlink_to(os.environ["SNAKEPIT_BIN"])
     python = clone / ".venv/bin/python"
     venv.create(clone / ".venv", symlinks=True)
-    [package] = wheels[0].parent.glob("snakepit_cluster-*.whl")
-    user.run(*PIP, "--python", str(python), "install", "--quiet", "--no-compile", str(package), "pip")
+    pip = (*PIP, "--python", str(python), "--quiet")
+    user.run(*pip, "install", "--no-compile", "pip", *map(str, wheels))
+    user.run(*pip, "uninstall", "--yes", "snakepit-server")
     user.environment["CLONE"] = str(clone)
     output = user.follow(TUTORIAL, python)
     assert '"paid"\n40\n' in output

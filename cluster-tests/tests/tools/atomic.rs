@@ -290,32 +290,6 @@ fn check(mut calls: BTreeMap<u64, Call>, payments: &[Payment]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn atomic_calls_wait_until_all_nodes_support_them() {
-    let spec = Spec::nodes(2).workers(1).adapter("accounts");
-    let cluster = Cluster::start(spec.set_on(2, "raft.machine_version_max", 3)).await;
-    create_accounts(&cluster).await;
-    for id in cluster.ids() {
-        let client = cluster.client_of(id);
-        let earn = in_session(call("earn", json!({"amount": 1})), SESSION);
-        assert_eq!(run_tool(&client, earn).await.outcome, Ok(json!(MONEY + id)));
-        let error = match client.call_tool(payment(1)).await {
-            Ok(answer) => {
-                let error = answer.value.outcome.expect_err("it is refused");
-                format!("{}; hint: {}", error.message, error.hint)
-            }
-            Err(error) => {
-                assert!(not_done(&error), "{error:?}");
-                error.to_string()
-            }
-        };
-        assert!(error.contains("atomic tools"), "{error}");
-        assert!(error.contains("hint: upgrade"), "{error}");
-    }
-    let purse = cluster.client().get_variable(SESSION, "purse").await;
-    assert_eq!(purse.unwrap().value.value, json!(MONEY + 2));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_result_that_is_too_large_for_the_log_reaches_its_caller_once() {
     let spec = Spec::nodes(1).workers(1).adapter("accounts");
     let cluster = Cluster::start(spec.set("limits.value_bytes_max", 1024)).await;

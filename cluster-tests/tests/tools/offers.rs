@@ -188,4 +188,7 @@ async fn offers_have_limits_and_leave_nothing_behind() {
         "{status}"
     );
     assert!(cluster.pool(1, "other").await.is_err());
+    // Other nodes need the specs of both versions.
+    let status = offer("large", "large", &large[1..]).await.unwrap_err();
+    assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
 }

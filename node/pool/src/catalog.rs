@@ -57,7 +57,7 @@ pub trait PoolView {
 /// A tool in those workers of a pool that have the same code.
 #[derive(Clone, Copy, Debug)]
 pub struct ToolVersion<'a> {
-    /// A digest of their specs and of `code`, which is the same on all nodes. Nodes before 0.10.0 report 0.
+    /// A digest of their specs and of `code`, which is the same on all nodes.
     pub id: u64,
     /// The code identity of external workers. Empty for a node's own, and if it is unknown.
     pub code: &'a str,
@@ -278,7 +278,7 @@ impl State {
 
     /// Add the tools to the pool's report for other nodes.
     ///
-    /// Those that can't run here are reported as disabled. So nodes of all releases prefer the pool's workers on other
+    /// Those that can't run here are reported as disabled. So all nodes prefer the pool's workers on other
     /// nodes, and give none of its calls to an offer. Only single names can be disabled, so [`ANY_TOOL`] is left out
     /// without workers.
     pub(crate) fn report_tools(&self, report: &mut PoolCapacity, now: Instant) {

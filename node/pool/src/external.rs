@@ -18,7 +18,7 @@ use crate::fleet::different_settings;
 use crate::kind::PoolKind;
 use crate::pool::Pool;
 use crate::pools::Pools;
-use crate::state::{ToolSet, Worker};
+use crate::state::{DistinctSpecs, ToolSet, Worker};
 use crate::stream::messages::{read_hello, read_messages};
 use crate::stream::outgoing::Outgoing;
 
@@ -28,9 +28,10 @@ const PROCESSES_MAX: usize = 256;
 const TOOLS_MAX: usize = 1_024;
 /// Maximum length of a tool's name, in bytes.
 const NAME_BYTES_MAX: usize = 4_096;
-/// Maximum size of the tools of all offers on one node, and of all fleets, in bytes. The node sends them to the others in one message.
+/// Maximum size of the distinct specs of all offers on one node, and of all fleets, in bytes. The node sends those of every
+/// version to the others in one message.
 const LISTED_BYTES_MAX: usize = 64 << 20;
-/// The same, but also with the different tools that other processes of an offer have, for example during a deployment.
+/// The same in memory, where each version has its own copy of the specs that it shares with others.
 const HELD_BYTES_MAX: usize = 256 << 20;
 
 /// An external worker that has sent its hello.
@@ -84,6 +85,9 @@ impl Pools {
             PoolKind::Fleet => self.fleet_for(&name, &hello, user)?,
             _ => self.offer_pool(&name)?,
         };
+        // This comes last, so that only a worker that could otherwise join causes a finding in `doctor`.
+        self.check_package(&pool, &hello)
+            .inspect_err(|_| self.remove_unused_offers())?;
         if pool.state().workers.len() >= PROCESSES_MAX {
             return Err(Status::resource_exhausted(format!(
                 "{PROCESSES_MAX} processes already offer tools under {name}; hint: use another node"
@@ -134,7 +138,9 @@ impl Pools {
     /// Refuse a process whose tools do not fit beside those that are offered already.
     fn check_room_for(&self, name: &str, hello: &Hello, kind: PoolKind) -> Result<(), Status> {
         let bytes: usize = hello.tools.iter().map(ToolSpec::encoded_len).sum();
-        let (mut listed, mut held) = (bytes, bytes);
+        let (mut listed, mut held) = (0, bytes);
+        // A new pool isn't in the list yet.
+        let mut new_bytes = bytes;
         for pool in self.all().iter().filter(|pool| pool.kind == kind) {
             let mut sets: Vec<Arc<ToolSet>> = Vec::new();
             for worker in &pool.state().workers {
@@ -142,21 +148,28 @@ impl Pools {
                     sets.push(worker.tools.clone());
                 }
             }
-            // An offer lists the tools of one of its processes.
-            let largest = sets.iter().map(|set| set.bytes).max().unwrap_or(0);
-            if pool.name != name {
-                listed += largest;
-            } else if sets.iter().any(|set| set.specs == hello.tools) {
-                return Ok(());
-            } else {
-                listed += largest.saturating_sub(bytes);
+            let mut specs = Vec::from_iter(sets.iter().flat_map(|set| &set.specs));
+            if pool.name == name {
+                if sets.iter().any(|set| set.specs == hello.tools) {
+                    return Ok(());
+                }
+                specs.extend(&hello.tools);
+                new_bytes = 0;
             }
+            let mut distinct = DistinctSpecs::default();
+            for spec in specs {
+                distinct.insert(spec);
+            }
+            listed += distinct.bytes();
             held += sets.iter().map(|set| set.bytes).sum::<usize>();
         }
-        for (total, limit) in [(listed, LISTED_BYTES_MAX), (held, HELD_BYTES_MAX)] {
+        for (total, limit) in [
+            (listed + new_bytes, LISTED_BYTES_MAX),
+            (held, HELD_BYTES_MAX),
+        ] {
             if total > limit {
                 return Err(Status::resource_exhausted(format!(
-                    "the tools have {bytes} bytes, and {total} with the others that are offered on this node, the limit is {limit}; hint: shorten their descriptions and schemas, or use another node"
+                    "the tools have {bytes} bytes, and {total} with the others that are offered on this node, the limit is {limit}; hint: shorten their descriptions and schemas, stop the workers of other versions, or use another node"
                 )));
             }
         }

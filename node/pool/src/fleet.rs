@@ -115,7 +115,8 @@ impl Pools {
         }
     }
 
-    /// Send the fleets' workers to other nodes. Older ones stay while they have jobs, because they would idle while they drain.
+    /// Send the fleets' workers to other nodes. Those of an earlier revision stay while they have jobs, because they would idle
+    /// while they drain.
     pub fn release_fleet_workers(&self) {
         for pool in self.fleets() {
             let state = pool.state();

@@ -13,7 +13,7 @@ use crate::kind::PoolKind;
 
 /// Maximum size of the progress of an attempt.
 const PROGRESS_BYTES_MAX: usize = 64 << 10;
-/// How long to wait for the report of a timeout. A worker that is stuck in native code or is older sends none.
+/// How long to wait for the report of a timeout. A worker that is stuck in native code sends none, and a custom one need not.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// What the pool must know to schedule a job.

@@ -14,6 +14,7 @@
 //! | `process` | worker processes: start, output, end and cleanup |
 //! | `stream`, `connection` | connections of workers |
 //! | `external`, `kind`, `offer`, `fleet` | workers that the node does not start, and their two kinds of pools |
+//! | `old_packages` | refuses Python workers whose package is too old |
 //! | `events`, `metrics` | telemetry |
 //! | `labels` | labels of nodes, which decide where a pool runs |
 //!
@@ -44,6 +45,7 @@ mod kind;
 pub mod labels;
 mod metrics;
 mod offer;
+mod old_packages;
 mod pool;
 mod pools;
 mod problem;

@@ -20,6 +20,7 @@ use crate::call::{CallContext, CallOutcome, ToolCall};
 use crate::chunks::CallStream;
 use crate::error::CallError;
 use crate::kind::PoolKind;
+use crate::old_packages::Refusals;
 use crate::pool::shared::Shared;
 use crate::pool::standby::Supply;
 use crate::pool::{Pool, STOP_MARGIN};
@@ -49,6 +50,7 @@ pub(crate) struct Inner {
     pub(crate) reserved: Mutex<BTreeSet<String>>,
     /// Held while an external worker is admitted, so that two cannot pass a limit together.
     pub(crate) offer_admission: Mutex<()>,
+    pub(crate) refusals: Mutex<Refusals>,
     /// Limits calls that wait for a tool that no pool offers yet.
     pub(crate) early_calls: Semaphore,
     /// Tasks that end the workers of removed pools.
@@ -95,6 +97,7 @@ impl Pools {
             pools: RwLock::new(Arc::from([])),
             reserved: Mutex::default(),
             offer_admission: Mutex::default(),
+            refusals: Mutex::default(),
             early_calls: Semaphore::new(EARLY_CALLS_MAX),
             removals: Mutex::default(),
             removed_pools: Mutex::default(),

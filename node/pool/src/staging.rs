@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::connection::Credentials;
+use crate::old_packages::OldPackage;
 use crate::pool::Pool;
 use crate::pool::shared::{GateEntry, Shared};
 use crate::pool::standby::{Gate, Standby, StandbyWorker, StartFailure};
@@ -16,7 +17,6 @@ use crate::pools::Pools;
 use crate::problem::Problem;
 use crate::process::zygote::Zygote;
 use crate::settings::PoolSettings;
-use crate::stream::registration::check_support;
 
 impl Shared {
     async fn start_standby_worker(
@@ -56,12 +56,11 @@ impl Shared {
             let status = process.end().await;
             return Err(Problem::start_failure(status, process.recent_output()));
         };
-        if hello.code.is_empty() {
-            let reason = "the node's Python package is too old for releases; hint: upgrade it to the node's version";
-            return Err(Problem::new(reason, String::new(), true));
+        if let Some(package) = OldPackage::of(&hello) {
+            // This lets the node answer the hello.
+            drop(gate);
+            return Err(package.end_worker(process).await);
         }
-        check_support(settings, &hello)
-            .map_err(|status| Problem::new(status.message(), String::new(), true))?;
         Ok(StandbyWorker {
             place,
             settings: settings.clone(),

@@ -6,6 +6,7 @@ mod failures;
 mod jobs;
 mod losses;
 mod machine;
+mod packages;
 mod ports;
 mod questions;
 mod schedules;

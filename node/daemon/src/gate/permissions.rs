@@ -41,7 +41,7 @@ const METHODS: [(&str, Permission, &[&str]); 30] = [
     ("snakepit.peer.v1.Calls", PeerOnly, &["CallState", "Capacity", "Execute", "ExecuteStream", "ReadItems", "Turn"]),
     ("snakepit.peer.v1.Copies", PeerOnly, &["PullSegment", "PullSnapshot", "TreeHead"]),
     ("snakepit.peer.v1.Forward", PeerOnly, &["FindJobs", "KeepAlive", "Propose", "ReadIndex"]),
-    ("snakepit.peer.v1.Keys", PeerOnly, &["DropKey", "GetKey", "GetKeys", "PutKey"]),
+    ("snakepit.peer.v1.Keys", PeerOnly, &["DropKey", "GetKeys", "PutKey"]),
     ("snakepit.peer.v1.Raft", PeerOnly, &[
         "Acknowledged", "Append", "CheckLeader", "OfferSnapshot", "PreVote", "ReportDivergence", "SendSnapshot",
         "TransferLeader", "Vote",

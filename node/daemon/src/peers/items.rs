@@ -9,7 +9,7 @@ use snakepit_proto::peer::{ReadItemsRequest, ReadItemsResponse};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::{POLL_INTERVAL, Peers};
 use crate::locks::Locked as _;
@@ -22,8 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Peers {
-    /// Streams an attempt's item batches from another node, reconnecting as needed. Ends if that node runs a release
-    /// that doesn't buffer items.
+    /// Streams an attempt's item batches from another node, reconnecting as needed.
     pub(crate) fn read_items(
         &self,
         node: u64,
@@ -37,10 +36,8 @@ impl Peers {
                     result = peers.forward_items(source, &mut request, &sender) => result,
                     () = peers.until_relay_needed(source) => continue,
                 };
-                match result {
-                    Ok(()) => {}
-                    Err(status) if status.code() == Code::Unimplemented => return,
-                    Err(_) => sleep(RETRY_PAUSE).await,
+                if result.is_err() {
+                    sleep(RETRY_PAUSE).await;
                 }
             }
         }));
@@ -50,18 +47,13 @@ impl Peers {
         })
     }
 
-    /// Picks a ready node to ask instead of `node`, if that is silent. Releases that can't relay don't report readiness.
+    /// Picks a ready node to ask instead of `node`, if that is silent.
     fn relay_for(&self, node: u64) -> Option<u64> {
         if !self.is_silent(node) {
             return None;
         }
         let peers = self.all();
-        let ready = peers.iter().filter(|(_, peer)| {
-            let load = peer.load.locked();
-            load.report
-                .as_ref()
-                .is_some_and(|it| it.is_ready == Some(true))
-        });
+        let ready = (peers.iter()).filter(|(_, peer)| peer.load.locked().is_ready());
         ready.map(|(id, _)| *id).choose(&mut rand::rng())
     }
 

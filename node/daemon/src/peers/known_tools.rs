@@ -15,7 +15,7 @@ pub(crate) fn omit_if_known(report: &mut CapacityResponse, known_digest: u64) {
             spec.encode_to_vec().hash(&mut hasher);
         }
     }
-    // 0 is reserved for older releases, which send no digest.
+    // A node that knows no tools yet asks with 0.
     report.tools_digest = hasher.finish().max(1);
     if report.tools_digest == known_digest {
         for pool in &mut report.pools {
@@ -26,7 +26,7 @@ pub(crate) fn omit_if_known(report: &mut CapacityResponse, known_digest: u64) {
 
 /// Copies the tools from the previous report if the new one omits them.
 pub(super) fn restore(report: &mut CapacityResponse, previous: CapacityResponse) {
-    if report.tools_digest != 0 && report.tools_digest == previous.tools_digest {
+    if report.tools_digest == previous.tools_digest {
         for (pool, previous) in report.pools.iter_mut().zip(previous.pools) {
             (pool.tools, pool.tool_variants) = (previous.tools, previous.tool_variants);
         }

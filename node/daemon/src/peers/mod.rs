@@ -97,11 +97,9 @@ struct PeerLoad {
 }
 
 impl PeerLoad {
-    /// Whether the peer responds, and doesn't report that it is unready.
+    /// Whether the peer responds, and reports that it is ready.
     fn is_ready(&self) -> bool {
-        self.report
-            .as_ref()
-            .is_some_and(|it| it.is_ready != Some(false))
+        self.report.as_ref().is_some_and(CapacityResponse::is_ready)
     }
 
     /// Whether the peer doesn't respond, but may be running.

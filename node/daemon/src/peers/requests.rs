@@ -7,10 +7,10 @@ use snakepit_proto::cluster::{
     GetReleasesRequest, PlanReleaseRequest, PlanReleaseResponse, RolloutProgress,
 };
 use snakepit_proto::peer::{
-    CallStateRequest, CallStateResponse, DropKeyRequest, GetKeyRequest, GetKeysRequest,
-    PutKeyRequest, TurnRequest, TurnResponse,
+    CallStateRequest, CallStateResponse, DropKeyRequest, GetKeysRequest, PutKeyRequest,
+    TurnRequest, TurnResponse,
 };
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{Peers, RESPONSE_TIMEOUT};
 
@@ -41,22 +41,10 @@ impl Peers {
 
     /// Fetches whichever of these keys another node has.
     pub async fn get_keys(&self, node: u64, ids: &[KeyId]) -> Result<Vec<bytes::Bytes>, Status> {
-        let key_ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
+        let key_ids = ids.iter().map(ToString::to_string).collect();
         let mut client = self.peer(node)?.keys.clone();
-        let request = GetKeysRequest {
-            key_ids: key_ids.clone(),
-        };
-        match with_timeout(KEY_TIMEOUT, client.get_keys(request)).await {
-            // Older releases only serve one key per request.
-            Err(status) if status.code() == Code::Unimplemented => {}
-            result => return Ok(result?.keys),
-        }
-        let mut keys = Vec::new();
-        for key_id in key_ids {
-            let response = with_timeout(KEY_TIMEOUT, client.get_key(GetKeyRequest { key_id }));
-            keys.push(response.await?.key);
-        }
-        Ok(keys)
+        let response = with_timeout(KEY_TIMEOUT, client.get_keys(GetKeysRequest { key_ids }));
+        Ok(response.await?.keys)
     }
 
     /// Deletes an erased subject's key on another node. Returns whether that node confirmed the deletion.
@@ -148,7 +136,7 @@ impl Peers {
         response.await.ok()
     }
 
-    /// Asks the leader for an advisory lease. `None` if it doesn't respond, or if its release predates leases.
+    /// Asks the leader for an advisory lease. `None` if it doesn't respond.
     pub async fn request_lease(&self, node: u64, request: TurnRequest) -> Option<TurnResponse> {
         let mut client = self.peer(node).ok()?.client.clone();
         Some(client.turn(request).await.ok()?.into_inner())

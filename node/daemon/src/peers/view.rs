@@ -5,7 +5,7 @@ use snakepit_pool::{
     ToolVersion,
 };
 use snakepit_proto::bridge::ToolSpec;
-use snakepit_proto::peer::{CapacityResponse, CodeVersion, PoolCapacity, WorkerCapacity};
+use snakepit_proto::peer::{CapacityResponse, PoolCapacity, WorkerCapacity};
 use snakepit_proto::tools::ANY_TOOL;
 
 use super::{PeerLoad, Peers};
@@ -49,9 +49,9 @@ impl ReportedPool<'_> {
         position(tool).or_else(|| position(ANY_TOOL))
     }
 
-    fn provide<'a>(&self, tool: &str, spec: &'a ToolSpec) -> Provider<'a> {
+    fn provide<'a>(&self, spec: Option<&'a ToolSpec>) -> Provider<'a> {
         Provider {
-            spec: Some(spec).filter(|spec| spec.name == tool),
+            spec,
             kind: self.kind(),
             journal: Journal::from_name(&self.pool.journal).unwrap_or_default(),
         }
@@ -80,47 +80,42 @@ impl PoolView for ReportedPool<'_> {
     }
 
     fn provider(&self, tool: &str) -> Option<Provider<'_>> {
-        Some(self.provide(tool, &self.pool.tools[self.index_of(tool)?]))
+        let spec = &self.pool.tools[self.index_of(tool)?];
+        Some(self.provide((spec.name == tool).then_some(spec)))
     }
 
     fn has_variants(&self) -> bool {
-        !self.pool.tool_variants.is_empty()
+        self.pool.all_versions.len() > 1 || !self.pool.tool_variants.is_empty()
     }
 
     fn read_versions(&self, tool: &str, read: &mut dyn FnMut(ToolVersion<'_>)) {
-        let (pool, unnamed) = (self.pool, [CodeVersion::default()]);
+        let pool = self.pool;
         let Some(index) = self.index_of(tool).filter(|_| self.is_served()) else {
             return;
         };
-        // Nodes before 0.10.0 list only the versions of external workers, and only the newest specs.
-        let versions = match (&pool.all_versions[..], &pool.versions[..]) {
-            ([], []) if pool.offer => return,
-            ([], []) => &unnamed,
-            ([], versions) | (versions, _) => versions,
-        };
-        let newest = &pool.tools[index];
-        for version in versions
-            .iter()
-            .filter(|it| !it.missing_tools.contains(&(index as u32)))
-        {
+        let (newest, index) = (&pool.tools[index], index as u32);
+        for version in &pool.all_versions {
             let variants = version.variants.iter();
             let mut variants = variants.filter_map(|it| pool.tool_variants.get(*it as usize));
-            let spec = variants.find(|it| it.name == newest.name).unwrap_or(newest);
+            let spec = match variants.find(|it| it.name == tool) {
+                Some(variant) => Some(variant),
+                None if version.missing_tools.contains(&index) => continue,
+                None if version.undeclared_tools.contains(&index) => None,
+                None => (newest.name == tool).then_some(newest),
+            };
             read(ToolVersion {
                 id: version.id,
                 code: &version.code,
-                only_calls: version.only_calls || self.affinity().is_some_and(Affinity::is_strict),
-                provider: self.provide(tool, spec),
+                only_calls: version.only_calls,
+                provider: self.provide(spec),
             });
         }
     }
 
     fn codes(&self) -> Vec<String> {
-        self.pool
-            .versions
-            .iter()
-            .map(|it| it.code.clone())
-            .collect()
+        let versions = self.pool.all_versions.iter();
+        let identified = versions.filter(|it| !it.only_calls && !it.code.is_empty());
+        identified.map(|it| it.code.clone()).collect()
     }
 
     fn starting(&self) -> Option<StartingPool> {
@@ -175,5 +170,55 @@ impl PoolView for ReportedPool<'_> {
             waiting: pool.queued + sent.saturating_sub(free),
             obstacle: is_disabled.then_some(Obstacle::Reported),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_proto::peer::CodeVersion;
+
+    use super::*;
+
+    #[test]
+    fn each_version_provides_only_its_own_spec() {
+        let spec = |name: &str, description: &str| ToolSpec {
+            name: name.into(),
+            description: description.into(),
+            ..ToolSpec::default()
+        };
+        let version = |id, variants: &[u32], missing: &[u32], undeclared: &[u32]| CodeVersion {
+            id,
+            variants: variants.to_vec(),
+            missing_tools: missing.to_vec(),
+            undeclared_tools: undeclared.to_vec(),
+            ..CodeVersion::default()
+        };
+        let pool = PoolCapacity {
+            tools: vec![spec("pay", "new"), spec(ANY_TOOL, "")],
+            tool_variants: vec![spec("pay", "old"), spec("refund", "removed")],
+            all_versions: vec![
+                version(1, &[], &[], &[]),
+                version(2, &[0, 1], &[1], &[]),
+                version(3, &[], &[], &[0]),
+                version(4, &[], &[0, 1], &[]),
+            ],
+            workers: vec![WorkerCapacity::default()],
+            ..PoolCapacity::default()
+        };
+        let view = ReportedPool {
+            node: 2,
+            peer: &PeerLoad::default(),
+            pool: &pool,
+        };
+        let versions_of = |tool: &str| {
+            let mut found = Vec::new();
+            view.read_versions(tool, &mut |it| {
+                let description = it.provider.spec.map_or("any", |spec| &spec.description);
+                found.push(format!("{} {description}", it.id));
+            });
+            found
+        };
+        assert_eq!(versions_of("pay"), ["1 new", "2 old", "3 any"]);
+        assert_eq!(versions_of("refund"), ["1 any", "2 removed", "3 any"]);
     }
 }

@@ -147,6 +147,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         relayed: false,
         unready_reason: replica.unready_reason(&status).unwrap_or_default(),
         unreachable_nodes: node.peers.unreachable(),
+        package_refusals: node.pools.package_refusals(),
         diverged_nodes: replica.group.diverged_members(),
         lacks_files: node.lacks_files.load(Ordering::Relaxed),
         jobs_paused: pauses.all,

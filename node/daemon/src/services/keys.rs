@@ -11,7 +11,6 @@ use crate::tasks;
 service! {
     impl keys_server::Keys {}
     always "PutKey" put_key(PutKeyRequest) -> PutKeyResponse = put_key;
-    always "GetKey" get_key(GetKeyRequest) -> GetKeyResponse = get_key;
     always "GetKeys" get_keys(GetKeysRequest) -> GetKeysResponse = get_keys;
     always "DropKey" drop_key(DropKeyRequest) -> DropKeyResponse = drop_key;
 }
@@ -24,13 +23,6 @@ async fn put_key(scope: Scope, request: PutKeyRequest) -> Reply<PutKeyResponse> 
     let stored = stored.map_err(std::io::Error::other).flatten();
     stored.map_err(|error| Failure::Refused(format!("the key cannot be stored: {error}")))?;
     Ok((0, PutKeyResponse {}))
-}
-
-async fn get_key(scope: Scope, request: GetKeyRequest) -> Reply<GetKeyResponse> {
-    let key = scope.node.replica.keys.get(&parse_id(&request.key_id)?);
-    let key = key.map(|key| bytes::Bytes::copy_from_slice(key.bytes()));
-    let key = key.unwrap_or_default();
-    Ok((0, GetKeyResponse { key }))
 }
 
 async fn get_keys(scope: Scope, request: GetKeysRequest) -> Reply<GetKeysResponse> {

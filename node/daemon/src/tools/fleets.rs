@@ -58,6 +58,7 @@ impl Fleets {
         let mut changes = pools.changes();
         loop {
             self.share_standing();
+            self.forget_resolved_refusals();
             self.save(self.refresh()).await;
             tokio::select! {
                 () = tokio::time::sleep(REFRESH_INTERVAL), if pools.has_external() => {}
@@ -79,6 +80,17 @@ impl Fleets {
             let job = replica.state.rows().open_job(session_id, name);
             matches!(job, Ok(Some(job)) if job.place == JobPlace::Ready)
         });
+    }
+
+    /// The upgraded workers of a pool may all have connected to other nodes.
+    fn forget_resolved_refusals(&self) {
+        let is_served = |pool: &str| {
+            let served = self
+                .catalog
+                .collect_from(pool, |it| it.is_served().then_some(()));
+            !served.is_empty()
+        };
+        self.catalog.pools.forget_resolved_refusals(is_served);
     }
 
     /// Gives each fleet the best tools that any node knows. Returns what the file should have.

@@ -82,8 +82,7 @@ impl Catalog {
         if versions.len() < 2 {
             return Vec::new();
         }
-        // Nodes before 0.10.0 report no ids, and couldn't choose a version.
-        versions.retain(|it| it.id != 0 && (it.code.is_empty() || it.code != rejected_by));
+        versions.retain(|it| it.code.is_empty() || it.code != rejected_by);
         let copy = |version: Version<_>| ToolCall {
             pool: version.pool,
             version: version.id,

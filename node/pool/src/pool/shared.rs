@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Pool;
 use crate::connection::{Connection, Credentials, WorkerKey};
+use crate::old_packages::OldPackage;
 use crate::process::spawn::Spawner;
 use crate::settings::PoolSettings;
 use crate::state::{FIRST_KEY, Worker};
@@ -72,7 +73,7 @@ pub(crate) struct ExpectedWorker {
     pub(crate) connections: mpsc::Sender<Arc<Connection>>,
     pub(crate) key: WorkerKey,
     /// None once it has connected.
-    pub(crate) arrival: Option<oneshot::Sender<Arrival>>,
+    pub(crate) arrival: Option<oneshot::Sender<Result<Arrival, OldPackage>>>,
 }
 
 /// A worker that has sent its first hello. It gets calls only after [`Self::admit`], so aborting its start loses none.

@@ -17,10 +17,8 @@ const LINE_BYTES_MAX: u64 = 8 * 1024;
 const RECENT_BYTES_MAX: usize = 16 * 1024;
 /// How long to wait for the end of the output. Children of a dead worker may keep it open.
 const END_TIMEOUT: Duration = Duration::from_millis(200);
-/// A worker writes this before the first output of a call; see `python/src/snakepit/worker/_runtime/_output.py`.
+/// Python workers write this line for nodes of 0.10.0, which hide the output of calls until they have seen it.
 const OMITS_SEALED: &str = "DEBUG snakepit.worker: output of sealed sessions is not logged";
-/// Replaces the output of calls from any other worker.
-const HIDDEN: &str = "WARNING the output of this worker's calls is only in the node's log, because it may belong to sealed sessions; hint: upgrade the worker's snakepit package";
 
 /// Reads one worker's output.
 pub(crate) struct Output {
@@ -78,34 +76,7 @@ impl Output {
     }
 }
 
-/// Keeps the output of sealed sessions out of the [`OutputLog`]. Workers with an older package log it like that of any
-/// other call, so the output of all their calls is hidden.
-#[derive(Default)]
-struct SealedFilter {
-    is_omitted_by_worker: bool,
-    has_warned: bool,
-    /// Whether the previous part of a long line was hidden.
-    is_in_hidden_line: bool,
-}
-
-impl SealedFilter {
-    /// What to show for a part of a line.
-    fn apply<'a>(&mut self, text: &'a str, ends_line: bool) -> Option<&'a str> {
-        // Native code may have left a line unfinished, so the runtime's text can follow other text.
-        self.is_omitted_by_worker |= text.ends_with(OMITS_SEALED);
-        let is_of_call = || text.contains("INFO tool.") || text.contains("WARNING tool.");
-        let is_hidden = !self.is_omitted_by_worker
-            && (self.is_in_hidden_line || (is_of_call() && text.contains("]: ")));
-        self.is_in_hidden_line = is_hidden && !ends_line;
-        match is_hidden {
-            true => (!std::mem::replace(&mut self.has_warned, true)).then_some(HIDDEN),
-            false => Some(text),
-        }
-    }
-}
-
 async fn log_lines(pipe: Receiver, sink: Arc<Sink>) {
-    let mut filter = SealedFilter::default();
     let mut pipe = BufReader::new(pipe);
     let mut line = Vec::new();
     loop {
@@ -116,15 +87,12 @@ async fn log_lines(pipe: Receiver, sink: Arc<Sink>) {
         }
         let text = String::from_utf8_lossy(&line);
         let text = text.trim_end();
-        let shown = filter.apply(text, line.ends_with(b"\n"));
         if text.is_empty() || text == OMITS_SEALED {
             continue;
         }
         log_line(&sink.worker, &sink.pool, text);
         keep_line(&mut sink.recent.lock(), text);
-        if let Some(shown) = shown {
-            sink.log.push(&sink.worker, &sink.pool, shown);
-        }
+        sink.log.push(&sink.worker, &sink.pool, text);
     }
 }
 
@@ -146,23 +114,5 @@ fn log_line(worker: &str, pool: &str, text: &str) {
         Some("WARNING") => tracing::warn!(target: "worker", worker, pool, "{text}"),
         Some("ERROR" | "CRITICAL") => tracing::error!(target: "worker", worker, pool, "{text}"),
         _ => tracing::info!(target: "worker", worker, pool, "{text}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn output_of_calls_is_shown_only_if_the_worker_omits_sealed_sessions() {
-        let mut filter = SealedFilter::default();
-        assert_eq!(filter.apply("loading", true), Some("loading"));
-        assert_eq!(filter.apply("INFO tool.a [c1]: ada", true), Some(HIDDEN));
-        assert_eq!(filter.apply("50%WARNING tool.a [c1]: long", false), None);
-        assert_eq!(filter.apply("the rest of this line", true), None);
-        assert_eq!(filter.apply("native", true), Some("native"));
-        filter.apply(OMITS_SEALED, true);
-        let line = "INFO tool.a [c2]: public";
-        assert_eq!(filter.apply(line, true), Some(line));
     }
 }

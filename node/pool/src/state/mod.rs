@@ -60,7 +60,7 @@ pub(crate) use self::standing::Standing;
 use self::starvation::Starvation;
 pub use self::ticket::issuer_of_token;
 pub(crate) use self::ticket::{ResultSender, Ticket, split_token};
-pub(crate) use self::tool_set::ToolSet;
+pub(crate) use self::tool_set::{DistinctSpecs, ToolSet};
 pub(crate) use self::worker::Worker;
 use crate::call::{CallContext, CallOutcome, CallResult, Elsewhere};
 use crate::connection::{Connection, WorkerKey};

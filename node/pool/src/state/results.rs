@@ -305,7 +305,7 @@ impl State {
     }
 }
 
-/// Workers of earlier releases do not say that they stopped a call at its deadline. Derive it from the error's name and
+/// Workers with revision 0 do not say that they stopped a call at its deadline. Derive it from the error's name and
 /// the time. A call that has not begun has no execution time.
 fn mark_deadline(result: &mut worker_proto::Result, ticket: &Ticket, now: Instant) {
     let error_type = result.error.as_ref().map(|error| error.r#type.as_str());

@@ -42,3 +42,29 @@ impl ToolSet {
         u64::from_le_bytes(bytes).max(1)
     }
 }
+
+/// The specs of several versions, without duplicates.
+#[derive(Default)]
+pub(crate) struct DistinctSpecs<'a> {
+    pub(super) specs: Vec<&'a ToolSpec>,
+    /// The indexes of the specs, by name.
+    indexes: BTreeMap<&'a str, Vec<usize>>,
+}
+
+impl<'a> DistinctSpecs<'a> {
+    /// Add a spec unless there is an equal one. Returns its index.
+    pub(crate) fn insert(&mut self, spec: &'a ToolSpec) -> usize {
+        let indexes = self.indexes.entry(&spec.name).or_default();
+        if let Some(&index) = indexes.iter().find(|it| self.specs[**it] == spec) {
+            return index;
+        }
+        indexes.push(self.specs.len());
+        self.specs.push(spec);
+        self.specs.len() - 1
+    }
+
+    /// Their size in a message.
+    pub(crate) fn bytes(&self) -> usize {
+        self.specs.iter().map(|spec| spec.encoded_len()).sum()
+    }
+}

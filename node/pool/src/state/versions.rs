@@ -3,17 +3,13 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use prost::Message as _;
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::peer::{CodeVersion, PoolCapacity};
 use snakepit_proto::worker as worker_proto;
 
 use crate::call::CallResult;
 use crate::job::JobRoom;
-use crate::state::{State, Worker};
-
-/// Maximum size of the specs in a pool's report that only older versions have. Other nodes take the newest spec for the rest.
-const VARIANTS_BYTES_MAX: usize = 4 << 20;
+use crate::state::{DistinctSpecs, State, Worker};
 
 impl Worker {
     /// The code identity that tells its version from others with the same specs. A node's own workers have none, because their
@@ -117,38 +113,41 @@ impl State {
         }
     }
 
-    /// Add the versions to a report that has the pool's tools.
+    /// Add the versions to a report that has the pool's tools. No spec may be left out, because other nodes would use the
+    /// newest one in its place. So their size is limited when an external worker is admitted.
     pub(crate) fn report_versions(&self, report: &mut PoolCapacity) {
-        let mut bytes = 0;
+        let mut variants = DistinctSpecs::default();
         for worker in self.versions() {
             let mut version = CodeVersion {
                 code: worker.external_code().to_owned(),
                 ..CodeVersion::default()
             };
-            let mut variants = Vec::new();
+            let mut undeclared_tools = Vec::new();
             for (index, newest) in (0..).zip(&report.tools) {
                 if !worker.runs(&newest.name) {
                     version.missing_tools.push(index);
-                } else if let Some(spec) =
-                    worker.tools.spec(&newest.name).filter(|it| *it != newest)
-                {
-                    bytes += spec.encoded_len();
-                    if bytes <= VARIANTS_BYTES_MAX {
-                        variants.push(report.tool_variants.len() as u32);
-                        report.tool_variants.push(spec.clone());
-                    }
+                } else if worker.tools.spec(&newest.name).is_none() {
+                    undeclared_tools.push(index);
                 }
             }
+            let specs = worker.tools.indexes.values();
+            let own_variants = specs
+                .map(|index| &worker.tools.specs[*index])
+                .filter(|spec| worker.runs(&spec.name) && self.spec(&spec.name) != Some(spec))
+                .map(|spec| variants.insert(spec) as u32);
             let only_calls = self.is_only_for_calls(worker.version);
+            // Nodes of 0.10.0 read the code identities from this list.
             if !only_calls && !version.code.is_empty() {
                 report.versions.push(version.clone());
             }
             report.all_versions.push(CodeVersion {
                 id: worker.version,
-                variants,
+                variants: own_variants.collect(),
+                undeclared_tools,
                 only_calls,
                 ..version
             });
         }
+        report.tool_variants = variants.specs.into_iter().cloned().collect();
     }
 }

@@ -9,6 +9,7 @@ use tonic::Status;
 
 use crate::child::Child;
 use crate::connection::{Connection, Credentials};
+use crate::old_packages::OldPackage;
 use crate::pool::Pool;
 use crate::pool::shared::{Arrival, ExpectedWorker, Shared};
 use crate::settings::PoolSettings;
@@ -16,25 +17,12 @@ use crate::state::Worker;
 
 /// Maximum number of new connections of one worker that its supervisor has not processed yet.
 const CONNECTIONS_MAX: usize = 4;
-/// The first revision of the protocol whose workers obey `typed_results`.
-const TYPED_RESULTS_SINCE: u32 = 4;
-
-/// Refuse a worker that cannot obey the settings of its pool.
-pub(crate) fn check_support(settings: &PoolSettings, hello: &Hello) -> Result<(), Status> {
-    // It would send the fields that the annotations of its tools are meant to hide.
-    if settings.typed_results && hello.revision < TYPED_RESULTS_SINCE {
-        return Err(Status::failed_precondition(
-            "the pool sets typed_results, which this worker does not support; hint: upgrade the snakepit package in the pool's Python environment",
-        ));
-    }
-    Ok(())
-}
 
 /// Lets a worker connect. Dropping it makes the worker unknown.
 pub(crate) struct Registration {
     shared: Arc<Shared>,
     pub(crate) worker_id: String,
-    pub(crate) arrival: oneshot::Receiver<Arrival>,
+    pub(crate) arrival: oneshot::Receiver<Result<Arrival, OldPackage>>,
     /// The later connections of the worker.
     pub(crate) connections: mpsc::Receiver<Arc<Connection>>,
 }
@@ -95,12 +83,19 @@ impl Shared {
             let expected = workers.get_mut(&hello.worker_id).filter(|worker| {
                 worker.credentials.matches(&hello) && worker.arrival.is_none() == hello.again
             });
+            // A standby worker isn't expected, but must be told why it is refused too.
+            if let Some(package) = OldPackage::of(&hello) {
+                let status = package.status();
+                if let Some(arrival) = expected.and_then(|it| it.arrival.take()) {
+                    let _ = arrival.send(Err(package));
+                }
+                return Err(status);
+            }
             let Some(expected) = expected else {
                 return Err(Status::permission_denied(
                     "unknown worker; hint: only the node starts workers, other processes can offer tools on its client address",
                 ));
             };
-            check_support(&expected.settings, &hello)?;
             let connection = Arc::new(Connection::new(expected.key, expected.settings.clone()));
             let pool = expected.pool.clone();
             let Some(arrival) = expected.arrival.take() else {
@@ -121,7 +116,7 @@ impl Shared {
             let mut worker = Worker::new(connection.clone(), pool.kind, id, hello, Instant::now());
             (worker.tainted_until, worker.is_quarantine) = (tainted_until, is_quarantine);
             // If the start was aborted, this drops `admitted`.
-            let _ = arrival.send(Arrival { worker, admitted });
+            let _ = arrival.send(Ok(Arrival { worker, admitted }));
             (pool, connection)
         };
         admission.await.map_err(|_| not_needed())?;

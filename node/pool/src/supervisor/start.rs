@@ -141,9 +141,17 @@ impl Pool {
                 return Err(StartError::Aborted);
             }
         };
-        let Some(arrival) = arrival else {
-            let status = process.end().await;
-            return Err(Problem::start_failure(status, process.recent_output()).into());
+        let arrival = match arrival {
+            Some(Ok(arrival)) => arrival,
+            Some(Err(package)) => {
+                // The zygote has imported the old package, and would hide an upgrade.
+                self.zygote.renew();
+                return Err(package.end_worker(process).await.into());
+            }
+            None => {
+                let status = process.end().await;
+                return Err(Problem::start_failure(status, process.recent_output()).into());
+            }
         };
         // From here on, every path must reach `serve`, which lets the worker finish its calls.
         let connection = arrival.admit(self);

@@ -301,3 +301,20 @@ async fn a_worker_whose_start_is_aborted_never_gets_calls() {
     assert_eq!(status.code(), tonic::Code::Unavailable);
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_worker_with_an_old_package_is_refused() {
+    let node = TestNode::start(|settings| settings.size = 0);
+    let mut settings = Arc::unwrap_or_clone(node.pools.settings_of("test").unwrap());
+    settings.size = 1;
+    let downgrade = "import snakepit._version\nsnakepit._version.__version__ = '0.9.0'\n";
+    module(&settings, "sitecustomize.py", downgrade);
+    let standby = node.pools.start_standby(settings, || {}).await;
+    let StartFailure { reason, log } = standby.err().unwrap();
+    assert!(
+        reason.starts_with("the worker has version 0.9.0"),
+        "{reason}"
+    );
+    assert!(log.contains(&reason), "{log}");
+    node.stop().await;
+}

@@ -7,6 +7,7 @@ mod jobs;
 mod outliers;
 mod settings;
 mod slot_waits;
+mod versions;
 mod waiting;
 mod workers;
 

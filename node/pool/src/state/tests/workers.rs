@@ -58,7 +58,7 @@ fn a_call_that_began_before_its_recall_continues() {
 }
 
 #[test]
-fn a_worker_of_an_earlier_release_gets_only_calls_that_begin_at_once() {
+fn a_worker_of_revision_0_gets_only_calls_that_begin_at_once() {
     let mut bench = Bench::new(1, 2, 8);
     bench.make_quick(1);
     bench.remove_worker(1, true);

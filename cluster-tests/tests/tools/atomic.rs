@@ -10,7 +10,7 @@ use rand::seq::SliceRandom as _;
 use rustix::process::Signal;
 use serde_json::json;
 use snakepit_client::{CallRequest, Client, ClientOptions, Registration};
-use snakepit_cluster_tests::tools::{call, in_session, not_done, run_tool};
+use snakepit_cluster_tests::tools::{call, in_session, not_done};
 use snakepit_cluster_tests::{Cluster, Spec, processes, seed, within};
 use snakepit_machine::{Event, Payload, Value, stored};
 use tokio::task::JoinSet;

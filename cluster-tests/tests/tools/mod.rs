@@ -7,6 +7,7 @@ mod examples;
 mod idempotency;
 mod lost_updates;
 mod offers;
+mod old_packages;
 mod own_workers;
 mod pools;
 mod recycling;

@@ -155,7 +155,7 @@ pub enum CallError {
     },
     /// The tool is durable, but the node that accepted the call did not know this.
     #[error(
-        "tool {tool} is durable, but its call was not made a job; hint: the call did not run; call again, and upgrade all nodes if this remains"
+        "tool {tool} is durable, but its call was not made a job; hint: the call did not run; call again"
     )]
     NeedsJob {
         /// The tool.

@@ -70,7 +70,7 @@ def main(format_name: str, name: str, folder: Path, is_restored: bool) -> int:
         snakepit("cluster", "up", "--detach", "--dir", name)
         second = ask(name, endpoints, expected, "second")
         differences += compare(expected, second, left_out | WRITTEN_ANSWERS, WRITTEN_SESSIONS)
-        snakepit("log", "verify", "--endpoints", endpoints)
+        differences += disagreements(endpoints)
         rate = snakepit(
             "var", "get", "rate", "--session", "types", "--endpoints", endpoints, "--principal", "root"
         )
@@ -108,12 +108,28 @@ def open_with_own_scripts(recording: Path, name: str) -> int:
         # The first start may have written a new format.
         snakepit("cluster", "down", "--dir", name)
         snakepit("cluster", "up", "--detach", "--dir", name)
-        snakepit("log", "verify", "--endpoints", endpoints)
+        differences += disagreements(endpoints)
     finally:
         snakepit("cluster", "down", "--dir", name)
     for difference in differences:
         print(f"DIFFERENT: {difference}")
     return bool(differences)
+
+
+def disagreements(endpoints: str) -> list[str]:
+    """Write through each node, then check that all nodes have these writes, and the same log and rows."""
+    nodes = endpoints.split(",")
+    snakepit("session", "create", "after-upgrade", "--endpoints", endpoints)
+    session = ("--session", "after-upgrade")
+    for node in nodes:
+        snakepit("var", "add", "count", "1", *session, "--endpoints", node)
+    counts = [int(snakepit("var", "get", "count", *session, "--endpoints", node)) for node in nodes]
+    # This command fails if the hash chains or the rows of two nodes differ.
+    reports = json.loads(snakepit("log", "verify", "--endpoints", endpoints, "-o", "json"))
+    return [
+        *lost([len(nodes)] * len(nodes), counts, "the count on node"),
+        *lost([True] * len(nodes), [report["ok"] for report in reports], "the verification of node"),
+    ]
 
 
 def snakepit(*arguments: str) -> str:

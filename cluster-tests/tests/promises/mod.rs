@@ -1,7 +1,9 @@
-//! Programs keep working, and data keeps opening, in all later releases.
+//! What an upgrade keeps: the data of every release, and the programs and clusters of the previous one.
 
 mod command_interface;
+mod earlier;
 mod machine_versions;
 mod mixed_releases;
 mod node_interface;
+mod recorded_programs;
 mod recorded_releases;

@@ -1,7 +1,6 @@
-//! Data and programs of earlier releases, recorded in `earlier/`. See the README there.
+//! Data of earlier releases, recorded in `earlier/`. See the README there.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -9,35 +8,17 @@ use serde_json::Value as Json;
 use snakepit_cluster_tests::isolated::{can_isolate, isolated};
 use snakepit_cluster_tests::programs;
 
-/// A script in `earlier/`, on a machine of its own.
-fn script(name: &str) -> Command {
-    let python = programs::python();
-    // Recorded settings and scripts run `python3`.
-    let mut path = OsString::from(python.parent().expect("a file has a folder"));
-    path.push(":");
-    path.push(std::env::var_os("PATH").unwrap_or_default());
-    let mut command = isolated(python);
-    command
-        .arg(earlier().join(name))
-        .env("PATH", path)
-        .env("PYTHONDONTWRITEBYTECODE", "1")
-        // Recorded releases must install without a network.
-        .env("UV_OFFLINE", "1")
-        .env("SNAKEPIT_BIN", programs::snakepit());
-    command
-}
-
-fn earlier() -> PathBuf {
-    programs::crate_dir().join("earlier")
-}
+use super::earlier;
 
 fn opens(format: &str, name: &str, options: &[&str]) {
     if !can_isolate() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let mut script = script("open.py");
-    let script = script.args([format, name]).arg(folder.path()).args(options);
+    let python = programs::python();
+    let mut script = earlier::command(&python, &python);
+    script.arg(earlier::folder().join("open.py"));
+    script.args([format, name]).arg(folder.path()).args(options);
     assert!(script.status().unwrap().success(), "see the output above");
 }
 
@@ -172,7 +153,9 @@ fn killed_nodes_of_format_10_open() {
 
 /// Unpack a recorded cluster.
 fn unpack(format: &str, name: &str, folder: &Path) {
-    let archive = earlier().join(format).join(format!("{name}.tar.xz"));
+    let archive = earlier::folder()
+        .join(format)
+        .join(format!("{name}.tar.xz"));
     let mut tar = Command::new("tar");
     let unpacked = tar.arg("-C").arg(folder).arg("-xf").arg(archive);
     assert!(unpacked.status().unwrap().success());
@@ -284,61 +267,4 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         found.insert(path, content);
     }
     found
-}
-
-fn examples_work(format: &str) {
-    if can_isolate() {
-        let status = script("examples.py").arg(format).status();
-        assert!(status.unwrap().success(), "see the output above");
-    }
-}
-
-#[test]
-fn documented_examples_of_format_0_work() {
-    examples_work("format-0");
-}
-
-#[test]
-fn documented_examples_of_format_1_work() {
-    examples_work("format-1");
-}
-
-#[test]
-fn documented_examples_of_format_2_work() {
-    examples_work("format-2");
-}
-
-#[test]
-fn documented_examples_of_format_3_work() {
-    examples_work("format-3");
-}
-
-#[test]
-fn documented_examples_of_format_4_work() {
-    examples_work("format-4");
-}
-
-#[test]
-fn documented_examples_of_format_5_work() {
-    examples_work("format-5");
-}
-
-#[test]
-fn documented_examples_of_format_6_work() {
-    examples_work("format-6");
-}
-
-#[test]
-fn documented_examples_of_format_7_work() {
-    examples_work("format-7");
-}
-
-#[test]
-fn documented_examples_of_format_8_work() {
-    examples_work("format-8");
-}
-
-#[test]
-fn documented_examples_of_format_9_work() {
-    examples_work("format-9");
 }

@@ -1,0 +1,114 @@
+//! The documented examples of the previous release, after the upgrade steps in `earlier/upgrades`. See `earlier/README.md`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use snakepit_cluster_tests::command::output_of;
+use snakepit_cluster_tests::isolated::can_isolate;
+use snakepit_cluster_tests::programs;
+use tempfile::TempDir;
+
+use super::earlier;
+
+/// `surface` checks that no documented name has disappeared.
+const FIRST_PAGES: [&str; 3] = ["tutorial", "readme", "surface"];
+/// These need only Snakepit's own package.
+pub const BASIC_GUIDES: [&str; 7] = [
+    "schedules",
+    "workflows",
+    "streaming",
+    "offers",
+    "jobs",
+    "tools",
+    "sessions",
+];
+
+fn recorded() -> PathBuf {
+    earlier::folder().join("format-10/programs")
+}
+
+/// The files with this extension in a folder, sorted by name.
+fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(folder).unwrap().map(|it| it.unwrap().path());
+    let paths = paths.filter(|path| path.extension().is_some_and(|it| it == extension));
+    let mut paths: Vec<_> = paths.collect();
+    paths.sort();
+    paths
+}
+
+/// A copy of the recorded programs with the patches in `upgrades`. Each patch must quote its entry in `changelog`.
+fn upgraded(upgrades: &Path, changelog: &str) -> Result<TempDir, String> {
+    let copy = tempfile::tempdir().unwrap();
+    let mut cp = Command::new("cp");
+    output_of(cp.arg("-RT").arg(recorded()).arg(copy.path()));
+    for patch in files(upgrades, "patch") {
+        let text = fs::read_to_string(&patch).unwrap();
+        let first = text.lines().next().unwrap_or_default();
+        let entry = first.trim_end().strip_prefix("Changelog: ");
+        if !entry.is_some_and(|entry| changelog.contains(entry)) {
+            return Err(format!(
+                "{} must begin with `Changelog: ` and a quote from its entry in CHANGELOG.md",
+                patch.display()
+            ));
+        }
+        let mut git = Command::new("git");
+        // Inside another repository, Git would skip the patch without an error.
+        git.env("GIT_CEILING_DIRECTORIES", copy.path().parent().unwrap());
+        output_of(git.current_dir(copy.path()).arg("apply").arg(patch));
+    }
+    Ok(copy)
+}
+
+/// Run the examples of these pages with today's program, and with the package that `python` has.
+pub fn run_pages(pages: &[&str], python: &Path) {
+    if !can_isolate() {
+        return;
+    }
+    let changelog = fs::read_to_string(programs::crate_dir().join("../CHANGELOG.md")).unwrap();
+    let copy = upgraded(&earlier::folder().join("upgrades"), &changelog).unwrap();
+    let mut run = earlier::command(&copy.path().join("run.sh"), python);
+    let (printed, _) = output_of(run.args(pages).env("AT_ONCE", "2"));
+    for page in pages {
+        let passed = format!("ok      {page}");
+        let has_run = printed.lines().any(|line| line.starts_with(&passed));
+        assert!(has_run, "no example of {page} has run:\n{printed}");
+    }
+}
+
+#[test]
+fn examples_of_the_first_pages_work() {
+    run_pages(&FIRST_PAGES, &programs::python());
+}
+
+#[test]
+fn examples_of_the_basic_guides_work() {
+    run_pages(&BASIC_GUIDES, &programs::python());
+}
+
+#[test]
+fn examples_of_the_other_guides_work() {
+    let files = files(&recorded().join("pages"), "md");
+    let pages = files.iter().filter_map(|file| file.file_stem()?.to_str());
+    let pages = pages.filter(|page| !FIRST_PAGES.contains(page) && !BASIC_GUIDES.contains(page));
+    run_pages(&pages.collect::<Vec<_>>(), &programs::python());
+}
+
+#[test]
+fn an_upgrade_step_applies_only_with_its_changelog_entry() {
+    let upgrades = tempfile::tempdir().unwrap();
+    let diff = "--- /dev/null\n+++ b/checks/new.md\n@@ -0,0 +1 @@\n+upgraded\n";
+    let write = |header: &str| {
+        fs::write(upgrades.path().join("a.patch"), format!("{header}\n{diff}")).unwrap();
+    };
+    let changelog = "- **`old` is now `new`.** Rename it.";
+    for header in ["", "Changelog: ", "Changelog: Another entry"] {
+        write(header);
+        let error = upgraded(upgrades.path(), changelog).unwrap_err();
+        assert!(error.contains("a.patch must begin with"), "{error}");
+    }
+    write("Changelog: `old` is now `new`");
+    let copy = upgraded(upgrades.path(), changelog).unwrap();
+    let added = fs::read_to_string(copy.path().join("checks/new.md"));
+    assert_eq!(added.unwrap(), "upgraded\n");
+}

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import time
-from pathlib import Path
-
 from snakepit import Session, changed, step, workflow
 
 
@@ -29,19 +26,3 @@ def approve(session: Session, path: str, rounds: int) -> None:
 def four_eyes(session: Session) -> None:
     """Ask anybody but the submitter."""
     session.ask("pay?", by="*", timeout_s=3600, exclude_submitter=True)
-
-
-@step
-def say(session: Session, gate: str) -> None:
-    """Emit half of a text, and the rest once the file exists."""
-    session.emit("chat", "Hel")
-    while not Path(gate).exists():
-        time.sleep(0.01)
-    session.emit("chat", "lo")
-
-
-@workflow
-def narrate(session: Session, gate: str) -> None:
-    """Stream from a step, and wait. The previous release can replay this."""
-    say(session, gate)
-    session.ask("done?", by="*", timeout_s=3600)

@@ -13,7 +13,7 @@ use super::file_in;
 async fn start(nodes: u64, old: &[u64]) -> Cluster {
     let spec = Spec::nodes(nodes)
         .quick_elections()
-        // The previous release's highest version, so that a node can still be downgraded.
+        // The highest version that the previous release enables by itself, so that a node can still be downgraded.
         .set("raft.machine_version_max", 16)
         .set("raft.election_timeout_min_ms", 500_000)
         .set("raft.election_timeout_max_ms", 600_000);
@@ -137,6 +137,7 @@ async fn two_releases_replace_a_killed_leader_together() {
 
 /// Each release must accept the other's mark of the last synced write, after a stop and after a kill.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a build of the previous release: run `scripts/test mixed_releases`"]
 async fn a_downgrade_and_a_new_upgrade_cause_no_refusal() {
     let mut cluster = start(1, &[]).await;
     for (round, is_killed) in [false, true, true, false].into_iter().enumerate() {

@@ -3,11 +3,9 @@
 //! `SNAKEPIT_PREVIOUS_BIN` is the program of that release. `SNAKEPIT_PREVIOUS_PYTHON` is a Python with its package, for
 //! the workers of old nodes. Without it, they use today's. `scripts/test mixed_releases` builds both.
 
+mod clients;
 mod consensus;
-mod drafts;
 mod external_workers;
-mod removal;
-mod searches;
 mod workflows;
 
 use std::fs;

@@ -101,7 +101,7 @@ async fn ask_without_submitter(cluster: &Cluster, id: &JobId) {
     question_of(cluster, id).await;
 }
 
-pub(super) async fn question_of(cluster: &Cluster, id: &JobId) -> u64 {
+async fn question_of(cluster: &Cluster, id: &JobId) -> u64 {
     let job = wait_until(cluster, id, |job| !job.questions.is_empty()).await;
     job.questions[0].id
 }

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.exceptions import PluginError
-from mkdocs.structure.files import File, Files, InclusionLevel
+from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 from mkdocs.utils import get_relative_url
 
@@ -45,8 +45,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     """Translate the Markdown of GitHub to that of MkDocs."""
     # A list of test data names almost every feature, and would push the manual down in the results.
-    # Pages outside the navigation only point to a page that has moved.
-    if page.file.src_uri.startswith("cluster-tests/") or page.file.inclusion is InclusionLevel.NOT_IN_NAV:
+    if page.file.src_uri.startswith("cluster-tests/"):
         page.meta["search"] = {"exclude": True}
     return "\n".join(_translated(markdown.splitlines()))
 

@@ -1,15 +1,16 @@
 """Runs the core suite, other suites, or the tests with a NAME in their function or file.
 
 suites:
-  core      the default: unit, state machine, storage and API tests, and the main journeys on real nodes
+  core      the default: tests that take under a second, and the main journeys on real nodes
+  slow      longer tests that need nothing more, and the unit tests of the daemon, the CLI and the admin crate
   lint      formats, lints, types, links, generated files, and the coverage of the suites
   faults    crashes, partitions, membership changes, stress tests and the simulation
-  compat    recorded data, programs and interfaces of earlier releases
+  compat    the data of every release, the examples of the previous one, and the interfaces
   interop   frameworks, other clients, browsers and proxies
   release   the packages, and the examples of the manual
-  extended  the five above
+  extended  the six above
   checks    the part of lint that needs no build
-  gate      the part of extended that CI runs, after checks and core
+  gate      the part of extended that CI runs, after checks, core and slow
   all       core and extended; `rust` and `python` run their tests in one language
   soak      longer and reseeded variants, and a cluster with nodes of the previous release
   kubernetes  the manual's commands on a real Kubernetes; in none of the above
@@ -26,7 +27,7 @@ import sys
 
 from . import failures, report, selection
 from .plans import LOGS, ROOT, TARGET, plan
-from .stages import Stage, run
+from .stages import Stage, busy_s, run
 from .suites import CHECKS, CORE, EXTENDED, GATE, KUBERNETES, SOAK
 
 _LANGUAGES = ("rust", "python")
@@ -70,8 +71,11 @@ def main() -> int:
         # Nothing is compiled a second time there.
         os.environ.setdefault("CARGO_INCREMENTAL", "0")
     LOGS.mkdir(parents=True, exist_ok=True)
+    busy_before_s = busy_s()
     results = run(stages, LOGS, options.minutes * 60)
     has_passed = report.summarise(results, names, is_ci=is_ci)
+    # The stages' own times lack detached nodes.
+    print(f"{(busy_s() - busy_before_s) / 60:.1f} CPU minutes on the whole machine")
     if any(result.outcome == "FAILED" for result in results):
         failures.save(_FAILED, stages, results)
         print("hint: scripts/test --failed repeats what has failed")

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from . import selection, suites
 from .stages import Stage, file_of, last_passed
-from .suites import CHECKS, CORE, GATE, KUBERNETES, SOAK
+from .suites import CHECKS, CORE, GATE, KUBERNETES, SLOW, SOAK
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
@@ -24,6 +24,7 @@ PYTEST = ["env", "--chdir=python", _PYTHON, "-m", "pytest"]
 # What each suite needs from scripts/setup.
 _SETUP = {
     CORE: ["--test"],
+    SLOW: ["--test"],
     CHECKS: ["--dev"],
     GATE: ["--dev", "chromium", "debhelper"],
     "lint": ["--dev"],
@@ -132,8 +133,9 @@ def pytest_suites(names: Collection[str]) -> list[str]:
 
 
 def _build(selected: Collection[str], languages: Collection[str]) -> Stage:
-    has_rust = "rust" in languages and {"lint", *suites.with_tests("rust")} & set(selected)
-    targets = [*_PROGRAMS, *(["--tests"] if has_rust else [])]
+    # `--tests` would include the command's unit tests, so smaller suites leave their build to nextest.
+    has_all_tests = "rust" in languages and {SLOW, "lint", GATE, SOAK} & set(selected)
+    targets = [*_PROGRAMS, *(["--tests"] if has_all_tests else [])]
     if {"faults", GATE, SOAK} & set(selected) and "rust" in languages:
         targets.append("--bins")
     else:
@@ -161,8 +163,9 @@ def _suites(selected: Collection[str], languages: Collection[str], seed: int) ->
     stages = []
     if "rust" in languages and suites.with_tests("rust") & set(selected):
         # The simulation compiles the Raft crate once more.
-        crates = ["--workspace", *([] if "faults" in selected else _WITHOUT_SIMULATION)]
-        options = [*crates, "--tests", "-E", suites.filterset(selected)]
+        excluded = {*([] if "faults" in selected else _WITHOUT_SIMULATION)}
+        excluded |= {f"--exclude={crate}" for crate in suites.crates_outside(selected)}
+        options = ["--workspace", *sorted(excluded), "--tests", "-E", suites.filterset(selected)]
         stages.append(_nextest("rust", options, seed, is_suite=True))
     if "python" in languages and suites.with_tests("python") & set(selected):
         # The tests of one file share clusters, so they stay in one process. They often wait for timers, disks
@@ -219,7 +222,7 @@ def _soak(seed: int, previous: str) -> list[Stage]:
         stages.append(Stage(f"long scheduling {part + 1}", [*simulate, "--scheduling", "--seeds", "30"]))
     selected = ["--workspace", "--tests", "--run-ignored=all", "-E", suites.filterset([SOAK])]
     stages += [_nextest("soak rust", selected, seed), _pytest("soak python", pytest_suites([SOAK]), seed)]
-    reseeded = _suites([CORE, "faults"], ["rust", "python"], seed)
+    reseeded = _suites([CORE, SLOW, "faults"], ["rust", "python"], seed)
     stages += [replace(stage, name=f"reseeded {stage.name}") for stage in reseeded]
     stages = [
         replace(stage, needs=["build"], is_optional=True, stamp=file_of(stage.name, _STAMPS, "passed"))

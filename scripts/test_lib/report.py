@@ -44,7 +44,9 @@ def summarise(results: Sequence[Result], names: Sequence[str], *, is_ci: bool = 
     for result in results:
         times = f"{result.began_s:6.0f} {result.duration_s:6.0f} {result.processor_s:6.0f}"
         print(f"{result.name:<28} {times} {result.idle_s:6.0f}  {result.outcome}")
-    print(f"{'all':<35} {max(result.began_s + result.duration_s for result in results):6.0f}\n")
+    duration_s = max(result.began_s + result.duration_s for result in results)
+    processor_s = sum(result.processor_s for result in results)
+    print(f"{'all':<35} {duration_s:6.0f} {processor_s:6.0f}\n")
     failed = [case for case in cases if case.has_failed]
     skipped = [case for case in cases if case.skip is not None and not case.has_failed]
     for case in skipped:

@@ -127,10 +127,20 @@ def _run(stage: Stage, log: Path, origin: float) -> Result:
     )
 
 
+def busy_s() -> float:
+    """The CPU time that the whole machine has used."""
+    user, nice, system, _, _, irq, softirq = _machine_times_s()
+    return user + nice + system + irq + softirq
+
+
 def _idle_s() -> float:
     """The time that all cores together have been idle or waiting for a disk."""
-    _, _, _, _, idle, iowait, *_ = Path("/proc/stat").read_text().split()
-    return (int(idle) + int(iowait)) / os.sysconf("SC_CLK_TCK")
+    _, _, _, idle, iowait, _, _ = _machine_times_s()
+    return idle + iowait
+
+
+def _machine_times_s() -> list[float]:
+    return [int(ticks) / os.sysconf("SC_CLK_TCK") for ticks in Path("/proc/stat").read_text().split()[1:8]]
 
 
 def _print(text: str) -> None:

@@ -11,9 +11,9 @@ import tomllib
 from collections.abc import Collection
 from pathlib import Path
 
-CORE, SOAK, KUBERNETES = "core", "soak", "kubernetes"
+CORE, SLOW, SOAK, KUBERNETES = "core", "slow", "soak", "kubernetes"
 CHECKS, GATE = "checks", "gate"
-EXTENDED = ("lint", "faults", "compat", "interop", "release")
+EXTENDED = (SLOW, "lint", "faults", "compat", "interop", "release")
 PYTHON = "python "
 
 
@@ -53,6 +53,12 @@ def suites_below(start: str) -> set[str]:
     if any(prefix.startswith(start) or start.startswith(prefix) for prefix in GATE_PREFIXES):
         found.add(GATE)
     return found
+
+
+def crates_outside(selected: Collection[str]) -> list[str]:
+    """The crates that suites.toml assigns as a whole to other suites. Their tests needn't be compiled."""
+    whole = [prefix for prefix in PREFIXES if prefix.endswith(" ")]
+    return [prefix.strip() for prefix in whole if not suites_below(prefix) & set(selected)]
 
 
 def with_tests(language: str) -> set[str]:

@@ -81,6 +81,17 @@ def test_a_name_gets_the_setup_of_its_suite(runner):
     assert "chromium" in setup("test_screens.py")
 
 
+def test_core_leaves_compiling_the_largest_unit_tests_to_slow(runner):
+    def commands(*suites):
+        return {stage.name: stage.command for stage in runner("plans").plan(suites, ["rust"], [], 1)}
+
+    core, both = commands("core"), commands("core", "slow")
+    assert "--tests" not in core["build"]
+    for crate in ("snakepit-node", "snakepit-cli", "snakepit-admin"):
+        assert f"--exclude={crate}" in core["rust"]
+        assert f"--exclude={crate}" not in both["rust"]
+
+
 def test_a_suite_gets_no_stage_for_a_language_without_tests(runner):
     stages = runner("plans").plan(["lint"], ["rust", "python"], [], 1)
     assert [stage.name for stage in stages] == ["setup", "checks", "build", "python", "lints", "coverage"]

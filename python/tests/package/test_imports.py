@@ -16,6 +16,7 @@ LAYERS = (
         "_own_code",
         "_running",
         "_stored_paths",
+        "_text",
         "_threads",
         "_version",
     },

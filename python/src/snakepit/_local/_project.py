@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from snakepit._text import read_text
 from snakepit.errors import Invalid
 
 _MANIFEST: Final = "pyproject.toml"
@@ -50,7 +51,7 @@ def read_project(path: str | os.PathLike[str], *, path_hint: str = _PATH_HINT) -
     """Read the project that contains a file or directory. Raises Invalid if there is none."""
     manifest = _find_manifest(Path(path).resolve(), path_hint)
     try:
-        document = tomllib.loads(manifest.read_text(encoding="utf-8-sig"))
+        document = tomllib.loads(read_text(manifest))
     except (OSError, ValueError) as error:
         raise Invalid(f"cannot read {manifest}: {error}") from None
     given = _lookup(document, "tool", "snakepit")

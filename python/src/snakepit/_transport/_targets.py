@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import os
 import ssl
@@ -10,6 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from snakepit._text import decode
 from snakepit._transport import _connection_string
 from snakepit._transport._absence import DefaultTargets
 from snakepit._transport._certificates import root_certificate, server_name
@@ -108,9 +108,15 @@ def _tls(string: ConnectionString) -> Tls | None:
 
 def _read_certificates(path: str) -> bytes:
     try:
+        content = Path(path).read_bytes()
+        # PEM allows any bytes between its blocks, so a file that is not text stays as it is.
+        with contextlib.suppress(ValueError):
+            content = decode(content).encode()
         # Checks the file. gRPC would report a wrong one as a failed connection.
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(path)
-        return Path(path).read_bytes()
+        # With the newline, an empty file gets the same error as any other without a certificate.
+        pem = content.decode("ascii", errors="ignore") + "\n"
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
+        return content
     except OSError as error:
         raise Invalid(f"cannot read certificates from {quote(path)}: {error.strerror}") from None
     except ValueError:
@@ -124,12 +130,7 @@ def _read(path: str) -> str:
         raise Invalid(f"cannot read {quote(path)}: {error.strerror}") from None
     except ValueError:
         raise Invalid(f"cannot read {quote(path)}: it is not a path") from None
-    # PowerShell writes files in UTF-16.
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    # The error of a wrong encoding has the content of the file.
-    with contextlib.suppress(UnicodeDecodeError):
-        text = content.decode("utf-16" if is_utf16 else "utf-8-sig")
-        if "\0" not in text:
-            return text
-    hint = "save it as UTF-8"
-    raise Invalid(f"cannot read {quote(path)}: it is not a text file; {hint}", hint=hint)
+    try:
+        return decode(content)
+    except ValueError as error:
+        raise Invalid(f"cannot read {quote(path)}: {error}", hint="save it as UTF-8") from None

@@ -38,6 +38,7 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
 from snakepit._proto import session_v1_pb2 as pb
+from snakepit._text import read_text
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
 
@@ -102,7 +103,7 @@ def write_document(document: Document, path: str | os.PathLike[str]) -> None:
 def read_document(path: str | os.PathLike[str]) -> Document:
     """Read an exported session from a file. Raises Invalid if it is not JSON."""
     try:
-        document = json.loads(Path(path).read_text(encoding="utf-8-sig"))
+        document = json.loads(read_text(path))
     except ValueError as error:
         raise Invalid(f"{os.fspath(path)} is not an exported session: {error}") from error
     if not isinstance(document, dict):

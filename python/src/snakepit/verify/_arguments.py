@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import codecs
 import gc
 import json
 import re
@@ -158,10 +159,13 @@ def _notes(paths: Sequence[Path], label: str) -> dict[str, str]:
 
 
 def _text(path: Path, label: str) -> str:
+    """Decode a file as `snakepit._text` does, which a standalone verifier can't import."""
+    content = _small(path, label)
+    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        return _small(path, label).decode("utf-8-sig")
-    except UnicodeDecodeError:
-        raise Fault(f"{label} is not UTF-8", "use the original file") from None
+        return content.decode("utf-16" if is_utf16 else "utf-8-sig")
+    except UnicodeDecodeError as error:
+        raise Fault(f"{label} is not {error.encoding.upper()}", "use the original file") from None
 
 
 def _small(path: Path, label: str) -> bytes:

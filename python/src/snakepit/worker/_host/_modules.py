@@ -14,6 +14,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from snakepit._own_code import file_of
+from snakepit._text import read_text
 from snakepit._tools._origins import is_stub, origin_of
 from snakepit._tools._references import reachable
 from snakepit._tools._tool import metadata_of
@@ -83,6 +84,6 @@ def _root(adapter: ModuleType) -> Path:
 def _is_project(adapter: ModuleType) -> bool:
     for folder in (_root(adapter), _root(adapter).parent):
         with contextlib.suppress(OSError, ValueError, KeyError):
-            manifest = tomllib.loads((folder / "pyproject.toml").read_text("utf-8-sig"))
+            manifest = tomllib.loads(read_text(folder / "pyproject.toml"))
             return bool(manifest["tool"]["snakepit"]["adapter"] == adapter.__name__)
     return False

@@ -2,8 +2,8 @@
 //! and only those that describe a role.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
-use std::{fs, io};
 
 use object_store::aws::AmazonS3ConfigKey as Key;
 
@@ -33,7 +33,7 @@ impl Credentials {
             });
         }
         if let Some(path) = variable(FILE) {
-            let text = fs::read_to_string(&path);
+            let text = snakepit_proto::text::read(&path);
             let text = text.map_err(|error| invalid(format!("cannot read {FILE}: {error}")))?;
             return Self::in_file(&text).ok_or_else(|| {
                 invalid(format!(

@@ -1,8 +1,6 @@
 //! Connection strings: `snakepit://[TOKEN@]HOST:PORT[,…][/?key=PUBLIC_KEY | /?ca=FILE]`.
 
 use std::fmt;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -12,7 +10,7 @@ use crate::endpoint::parse_list;
 use crate::{Access, ClientError, Endpoint, parse_endpoints};
 
 const SCHEME: &str = "snakepit://";
-/// Programs on Windows write this character at the beginning of a text.
+/// `$(cat FILE)` puts the byte order mark of a file from Windows into an argument or an environment variable.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 /// Files with environment variables keep their quotes, and chat programs add curly ones.
 const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
@@ -51,7 +49,7 @@ impl ConnectionString {
         if !path.starts_with('/') {
             return text.parse();
         }
-        let content = fs::read(path).and_then(|bytes| Self::decode(&bytes));
+        let content = snakepit_proto::text::read(path);
         // The text may be a connection string that has lost its beginning.
         let path = match path.contains('@') || path.contains("sp_") {
             true => "the file",
@@ -65,31 +63,6 @@ impl ConnectionString {
         content
             .parse()
             .map_err(|error| ClientError::Invalid(format!("{path}: {error}").into()))
-    }
-
-    /// The text of a file with a connection string, without a byte order mark. PowerShell writes files in UTF-16.
-    ///
-    /// # Errors
-    ///
-    /// The bytes are neither UTF-8, nor UTF-16 with a byte order mark.
-    pub fn decode(bytes: &[u8]) -> io::Result<String> {
-        let utf16 = |unit: fn([u8; 2]) -> u16| {
-            let (pairs, rest) = bytes.as_chunks();
-            let units: Vec<_> = pairs.iter().copied().map(unit).collect();
-            String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-        };
-        let text = match bytes {
-            [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-            [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-            _ => String::from_utf8(bytes.to_vec()).ok(),
-        };
-        match text {
-            Some(text) if !text.contains('\0') => Ok(trim(&text).to_owned()),
-            _ => Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "it is not a text file; hint: save it as UTF-8",
-            )),
-        }
     }
 
     /// The public key that nodes must have, if the string names one.
@@ -220,6 +193,8 @@ fn parse_trust(text: &str) -> Result<Trust, &'static str> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use serde_json::{Value as Json, json};
     use tonic::metadata::MetadataMap;
 
@@ -286,15 +261,6 @@ mod tests {
                 ConnectionString::load(&marked).unwrap(),
                 text.parse().unwrap()
             );
-            let little: Vec<_> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            let big: Vec<_> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
-            for bytes in [marked.as_bytes(), &little, &big] {
-                assert_eq!(ConnectionString::decode(bytes).unwrap(), text);
-            }
-            for bytes in [&little[2..], &little[..5], b"\xff"] {
-                let error = ConnectionString::decode(bytes).unwrap_err();
-                assert!(error.to_string().contains("save it as UTF-8"), "{error}");
-            }
         }
     }
 

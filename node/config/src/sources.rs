@@ -1,6 +1,5 @@
 //! Merges settings from the file, the environment and flags, and remembers each value's source for error messages.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -125,7 +124,7 @@ pub(crate) fn merge(
 fn file(path: &Path) -> Result<SettingsSource, ConfigError> {
     let name = format!("file {}", path.display());
     let problem = |problem: String| ConfigError(vec![problem]);
-    let text = fs::read_to_string(path).map_err(|error| {
+    let text = snakepit_proto::text::read(path).map_err(|error| {
         problem(format!(
             "cannot read the settings {name}: {error}; hint: check the path given to --config"
         ))

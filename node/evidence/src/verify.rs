@@ -15,10 +15,10 @@ use std::time::Duration;
 use futures_util::future::{join_all, ready};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use snakepit_bucket::{is_backup, open_backup};
-use snakepit_client::{Client, ClientError, Consistency, EventQuery, Moment, is_member};
+use snakepit_client::{Client, Consistency, EventQuery, Moment, is_member};
 use snakepit_machine::Removal;
 use snakepit_proto::hex;
-use snakepit_report::format::{short_hash, without_byte_order_mark};
+use snakepit_report::format::short_hash;
 use snakepit_report::notes::Progress;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::base::{Base, Claims};
@@ -103,9 +103,8 @@ pub struct NodeLog {
 pub fn read_checkpoint(path: &Path, keys: &[String]) -> Result<Checkpoint> {
     let keys = keys.iter().map(|key| verifying_key(key));
     let keys = keys.collect::<Result<Vec<_>>>()?;
-    let note = std::fs::read_to_string(path).map_err(Error::file("read", path))?;
-    let note = without_byte_order_mark(&note);
-    let mut results = keys.iter().map(|key| Checkpoint::open(note, key));
+    let note = read_note(path)?;
+    let mut results = keys.iter().map(|key| Checkpoint::open(&note, key));
     let result = results.find(|result| *result != Err(NoteError::Unsigned));
     result.unwrap_or(Err(NoteError::Unsigned)).map_err(|error| {
         failed!("{}: {error}", path.display())
@@ -113,13 +112,23 @@ pub fn read_checkpoint(path: &Path, keys: &[String]) -> Result<Checkpoint> {
     })
 }
 
+/// Read a checkpoint file. Its signature covers the line endings, so they are not converted.
+pub(crate) fn read_note(path: &Path) -> Result<String> {
+    let note = snakepit_proto::text::read(path).map_err(Error::file("read", path))?;
+    if note.contains("\r\n") {
+        let error = failed!("{} has Windows line endings (CRLF)", path.display());
+        return Err(error.hint("convert the file back to LF"));
+    }
+    Ok(note)
+}
+
 fn verifying_key(argument: &str) -> Result<VerifyingKey> {
     let path = Path::new(argument);
     let text = match path.exists() {
-        true => std::fs::read_to_string(path).map_err(Error::file("read", path))?,
+        true => snakepit_proto::text::read(path).map_err(Error::file("read", path))?,
         false => argument.to_owned(),
     };
-    VerifyingKey::parse(without_byte_order_mark(&text).trim()).map_err(|error| {
+    VerifyingKey::parse(text.trim()).map_err(|error| {
         Error::usage(format!(
             "{text}: {error}; hint: use the key that `snakepit log checkpoint -o json` prints"
         ))
@@ -145,7 +154,7 @@ pub async fn running_nodes(
     let mut members = client.locate(members).await;
     members.retain(|(_, reached)| match reached {
         Ok(reached) => uses_all || reached.client.is_relayed(),
-        Err(error) => uses_all || matches!(error, ClientError::Other(_)),
+        Err(_) => uses_all,
     });
     let mut clients: Vec<(String, Result<Client>)> = Vec::new();
     for endpoint in client.endpoints().iter().filter(|_| !uses_all) {

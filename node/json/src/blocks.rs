@@ -143,7 +143,7 @@ pub fn block(value: Text<'_>) -> Result<String, String> {
             .filter(|field| field.kind() == JsonType::String);
         let field =
             field.ok_or_else(|| format!("a block of the type {kind} lacks the text {name}"))?;
-        if ["data", "blob"].contains(name) && !digits::is_base64(&field.name()) {
+        if ["data", "blob"].contains(name) && digits::decode(&field.name()).is_none() {
             return Err(format!(
                 "a block of the type {kind} has {name} that is not Base64"
             ));

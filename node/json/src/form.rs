@@ -2,6 +2,7 @@
 //!
 //! The checker gets the form as JSON, with a short placeholder for each file. Afterwards, the files replace these.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
@@ -11,6 +12,7 @@ use jsonschema::JsonType;
 use prost_types::Any;
 use serde_json::Value as Json;
 use snakepit_proto::bridge::{ExecuteToolRequest, ParameterSpec};
+use snakepit_proto::text::decode;
 use snakepit_proto::values::TYPE_URL_PREFIX;
 
 use crate::arguments::Arguments;
@@ -18,8 +20,6 @@ use crate::markers;
 use crate::schema::{Checker, Parameter};
 use crate::text::Text;
 
-/// Excel and editors on Windows begin files with it.
-const BYTE_ORDER_MARK: &str = "\u{feff}";
 /// axios and jQuery add it to the name of each item of a list.
 const ITEM_SUFFIX: &str = "[]";
 
@@ -124,7 +124,7 @@ impl Form {
                 bytes += match (is_bytes, is_list) {
                     (true, false) => field.content.len(),
                     (true, true) => field.content.len().div_ceil(3) * 4,
-                    (false, _) => escaped_length(&field.content),
+                    (false, _) => escaped_length(field.text().map_err(mismatch)?.as_bytes()),
                 };
                 if bytes > bytes_max {
                     return Err(FormError::TooLarge);
@@ -204,21 +204,21 @@ impl Field {
         is_document && item.is_untyped() && !list.is_untyped()
     }
 
-    /// The content, if it is JSON.
-    fn json(&self) -> Option<Text<'_>> {
-        let content = self.content.strip_prefix(BYTE_ORDER_MARK.as_bytes());
-        Text::parse(content.unwrap_or(&self.content)).ok()
+    /// The type of the content, if it is JSON.
+    fn json_type(&self) -> Option<JsonType> {
+        let text = decode(&self.content).ok()?;
+        Some(Text::parse(text.as_bytes()).ok()?.kind())
     }
 
-    /// The content as text. That of a file loses its byte order mark.
-    fn text(&self) -> Result<&str, &'static str> {
-        match (std::str::from_utf8(&self.content), self.kind) {
-            (Ok(text), Kind::Text | Kind::Json) => Ok(text),
-            (Ok(text), Kind::File) => Ok(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text)),
-            _ => Err(
-                "is not UTF-8 text; save it as UTF-8, which in Excel is \"CSV UTF-8\", or let the tool take it as bytes",
-            ),
-        }
+    /// The content as text. A plain field is not a file, so it keeps a leading U+FEFF.
+    fn text(&self) -> Result<Cow<'_, str>, &'static str> {
+        let text = match self.kind {
+            Kind::Text => std::str::from_utf8(&self.content).ok().map(Cow::from),
+            Kind::File | Kind::Json => decode(&self.content).ok(),
+        };
+        text.ok_or(
+            "is not UTF-8 text; save it as UTF-8, which in Excel is \"CSV UTF-8\", or let the tool take it as bytes",
+        )
     }
 
     /// The same field as JSON, if its text is a number or a boolean.
@@ -226,7 +226,7 @@ impl Field {
         let content = match &*self.content {
             b"True" | b"true" => Bytes::from_static(b"true"),
             b"False" | b"false" => Bytes::from_static(b"false"),
-            _ if matches!(self.json()?.kind(), JsonType::Number | JsonType::Integer) => {
+            _ if matches!(self.json_type()?, JsonType::Number | JsonType::Integer) => {
                 self.content.clone()
             }
             _ => return None,
@@ -241,7 +241,7 @@ impl Field {
 
     /// Whether the only field with its name is the item of a list, rather than the whole argument.
     fn is_item(&self, parameter: Parameter<'_>) -> bool {
-        let is_whole = || self.json().is_some_and(|json| parameter.takes(json.kind()));
+        let is_whole = || self.json_type().is_some_and(|kind| parameter.takes(kind));
         // In a list of bytes or strings, a file is an item, whatever it contains.
         let item = parameter.item(0);
         let is_document =
@@ -251,8 +251,8 @@ impl Field {
 
     /// Text stays a string if the schema allows that, so that a postcode keeps its leading zeros.
     fn to_json(&self, parameter: Parameter<'_>) -> Result<String, &'static str> {
-        let text = self.text()?;
-        let parsed = self.json();
+        let (text, document) = (&*self.text()?, decode(&self.content).unwrap_or_default());
+        let parsed = Text::parse(document.as_bytes()).ok();
         if self.kind == Kind::Json {
             let json = parsed.ok_or("is declared as JSON, but is not valid")?;
             return Ok(json.as_str().to_owned());

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::{Map, Value as Json, json};
-use snakepit_report::format::without_byte_order_mark;
+use snakepit_proto::text;
 use snakepit_report::{Error, Result, failed};
 
 /// The file that defines a project.
@@ -31,14 +31,14 @@ impl Project {
     /// Read the project in a folder.
     pub fn read(dir: &Path) -> Result<Self> {
         let path = dir.join(MANIFEST);
-        let text = fs::read_to_string(&path).map_err(Error::file("read", &path))?;
+        let text = text::read(&path).map_err(Error::file("read", &path))?;
         Self::parse(&text, dir).map_err(|error| error.context(MANIFEST))
     }
 
     /// Make sure that a release that was unpacked into `dir` deploys to its original pool, whatever `dir` is called.
     pub fn keep_name(dir: &Path, pool: &str) -> Result {
-        let text = fs::read_to_string(dir.join(MANIFEST)).unwrap_or_default();
-        let manifest = toml::from_str(without_byte_order_mark(&text)).unwrap_or_default();
+        let text = text::read(dir.join(MANIFEST)).unwrap_or_default();
+        let manifest = toml::from_str(&text).unwrap_or_default();
         if declared_name(&manifest).is_some() {
             return Ok(());
         }
@@ -47,8 +47,8 @@ impl Project {
     }
 
     fn parse(text: &str, dir: &Path) -> Result<Self> {
-        let manifest: Json = toml::from_str(without_byte_order_mark(text))
-            .map_err(|error| Error::failed(error.to_string().trim_end()))?;
+        let manifest: Json =
+            toml::from_str(text).map_err(|error| Error::failed(error.to_string().trim_end()))?;
         let poetry = &manifest["tool"]["poetry"];
         let name = declared_name(&manifest).or_else(|| default_name(dir));
         let name = name.ok_or_else(|| {

@@ -1,12 +1,12 @@
 //! The format of a bundle: a tar archive of regular files, compressed with zstd. It has no links, times or owners.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use snakepit_report::format::without_byte_order_mark;
 use snakepit_report::{Error, Result, failed};
 
 use crate::{BYTES_MAX, Contents};
@@ -47,8 +47,9 @@ impl File {
         if self.is_executable { 0o755 } else { 0o644 }
     }
 
-    pub fn text(&self) -> &str {
-        without_byte_order_mark(str::from_utf8(&self.bytes).unwrap_or_default())
+    /// Empty if the file is not text.
+    pub fn text(&self) -> Cow<'_, str> {
+        snakepit_proto::text::decode(&self.bytes).unwrap_or_default()
     }
 
     /// Write it to `path` in `dir`, in place of whatever is there.

@@ -108,6 +108,8 @@ impl Cache {
             let archive = Archive::decode(&bytes)?;
             let manifest = lock::table(&archive.source, MANIFEST);
             let required = manifest["project"]["requires-python"].as_str();
+            // A stored release may have a range that is not PEP 440. It must still install.
+            let required = required.filter(|it| crate::versions::specifiers(it).is_some());
             lock::check_python(required.unwrap_or_default(), &interpreter.python_version)?;
             let locked = Plan::new(&archive, &interpreter, &dir, &[]);
             let fallback = Plan::new(

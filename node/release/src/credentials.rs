@@ -1,9 +1,10 @@
 //! Finds credentials in the URLs of indexes and dependencies.
 
-use std::fs;
 use std::path::Path;
 
 use snakepit_report::{Result, failed};
+
+use crate::source::read_text;
 
 /// User names that only tell a keyring which password to supply.
 const PUBLIC_USERS: [&str; 4] = ["__token__", "aws", "oauth2accesstoken", "VssSessionToken"];
@@ -31,9 +32,7 @@ pub(crate) fn check_file(path: &Path) -> Result {
     if !is_list && !PACKAGING_FILES.contains(&&*name) {
         return Ok(());
     }
-    let bytes = fs::read(path).unwrap_or_default();
-    // Without its zeros, UTF-16 from PowerShell reads as ASCII.
-    let text = String::from_utf8_lossy(&bytes).replace('\0', "");
+    let text = read_text(path)?.unwrap_or_default();
     let checked = check(&path.display().to_string(), &text);
     checked.map_err(|error| {
         error.append_hint("if they are no secret, name the file in `include` in [tool.snakepit]")

@@ -114,7 +114,7 @@ pub(crate) fn pylock(
         .map(|name| &project["optional-dependencies"][name]);
     let lines = listed
         .lines()
-        .filter_map(|it| Some(it.split('#').next()?.trim()));
+        .filter_map(|it| Some(it.split(['#', '\\']).next()?.split("--hash").next()?.trim()));
     let lines = lines.filter(|it| it.starts_with(char::is_alphanumeric) && !it.contains('/'));
     for wanted in optional
         .chain([&project["dependencies"]])

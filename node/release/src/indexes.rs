@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::env;
 use std::path::Path;
 
+use percent_encoding::percent_decode_str;
 use serde_json::Value as Json;
-use snakepit_report::format::without_byte_order_mark;
 
 use crate::archive::MANIFEST;
 use crate::credentials::without_users;
@@ -142,9 +142,9 @@ pub(crate) fn expand(url: &str) -> Option<String> {
 /// One spelling for a URL, or for a path that is relative to `base`. A path in the project `dir` starts with `./`.
 pub(crate) fn location(dir: &Path, base: &Path, text: &str) -> String {
     let path = match text.strip_prefix("file:") {
-        Some(url) => percent_decoded(url.strip_prefix("//").unwrap_or(url)),
+        Some(url) => percent_decode_str(url.strip_prefix("//").unwrap_or(url)).decode_utf8_lossy(),
         None if text.contains("://") => return without_users(text.trim_end_matches('/')),
-        None => text.to_owned(),
+        None => text.into(),
     };
     let path = base.join(path.replace("${PROJECT_ROOT}", "."));
     match inside(dir, &path) {
@@ -155,18 +155,9 @@ pub(crate) fn location(dir: &Path, base: &Path, text: &str) -> String {
 
 /// The values of these options in a requirements file.
 pub(crate) fn options<'a>(text: &'a str, names: &'a [&str]) -> impl Iterator<Item = &'a str> {
-    without_byte_order_mark(text).lines().filter_map(|line| {
+    text.lines().filter_map(|line| {
         let value = names.iter().find_map(|it| line.trim().strip_prefix(it))?;
         let value = value.split(" #").next()?;
         Some(value.trim_matches([' ', '=', '"', '\'']))
     })
-}
-
-fn percent_decoded(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for (code, rest) in parts.filter_map(|part| part.split_at_checked(2)) {
-        bytes.extend(u8::from_str_radix(code, 16).into_iter().chain(rest.bytes()));
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -4,11 +4,10 @@
 use std::path::Path;
 
 use serde_json::Value as Json;
-use snakepit_report::format::without_byte_order_mark;
 use snakepit_report::{Result, failed};
 
 use crate::archive::Files;
-use crate::versions::satisfies;
+use crate::versions::{allows_python, satisfies};
 
 /// Nodes bring their own runtime, and packages with these names on an index are not ours.
 pub(crate) const OWN_NAMES: [&str; 3] = ["snakepit", "snakepit-cluster", "snakepit-server"];
@@ -35,7 +34,7 @@ pub(crate) fn packages(lock: &str) -> impl Iterator<Item = Package<'_>> {
 
 /// The exact versions in a requirements file, as the lines of a lock.
 pub(crate) fn pins(requirements: &str) -> String {
-    let text = without_byte_order_mark(requirements).replace('\r', "");
+    let text = requirements.replace('\r', "");
     let text = text.replace("\\\n", " ");
     let pins = text.lines().filter_map(|line| {
         let (name, rest) = split_name(line.split('#').next()?.trim());
@@ -95,7 +94,7 @@ impl<'a> Package<'a> {
         let (name, version) = self.pin()?;
         requirements.iter().find(|requirement| {
             let (required, specifiers) = split_name(requirement);
-            required == name && !satisfies(version, specifiers)
+            required == name && !satisfies(version.trim_start_matches('='), specifiers)
         })
     }
 }
@@ -108,14 +107,14 @@ pub(crate) fn files_in<'a>(source: &'a Files, path: &'a str) -> impl Iterator<It
 
 /// A TOML file of the project. Null if it is missing or invalid.
 pub(crate) fn table(source: &Files, path: &str) -> Json {
-    let table = source.get(path).map(|file| toml::from_str(file.text()));
+    let table = source.get(path).map(|file| toml::from_str(&file.text()));
     table.and_then(Result::ok).unwrap_or_default()
 }
 
 /// A TOML file on disk. Null if it is missing or invalid.
 pub(crate) fn table_at(path: &Path) -> Json {
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    toml::from_str(without_byte_order_mark(&text)).unwrap_or_default()
+    let text = snakepit_proto::text::read(path).unwrap_or_default();
+    toml::from_str(&text).unwrap_or_default()
 }
 
 /// The items of an array, if it is one.
@@ -130,8 +129,11 @@ pub(crate) fn strings(value: &Json) -> impl Iterator<Item = &str> {
 
 /// Check the Python versions that a project allows against a minor version, such as 3.11.
 pub(crate) fn check_python(required: &str, version: &str) -> Result {
-    let allows = |range| (0..100).any(|patch| satisfies(&format!("{version}.{patch}"), range));
-    if required.split("||").any(allows) {
+    let is_allowed = allows_python(required, version).ok_or_else(|| {
+        failed!("the project requires Python {required}, which is not a valid version specifier")
+            .hint("write requires-python like \">=3.11\"")
+    })?;
+    if is_allowed {
         return Ok(());
     }
     Err(
@@ -147,7 +149,7 @@ mod tests {
 
     #[test]
     fn pins_are_read_as_people_and_tools_write_them() {
-        let text = "\u{feff}A_b[x] == 1.0;os_name=='nt' \\\r\n  --hash=h\r\n  # via c==1\n-e .\nd>=1\ne==1.*\nf==2 # why\n=====\ng==${G}\nh==1.x";
+        let text = "A_b[x] == 1.0;os_name=='nt' \\\r\n  --hash=h\r\n  # via c==1\n-e .\nd>=1\ne==1.*\nf==2 # why\n=====\ng==${G}\nh==1.x";
         let pins = pins(text);
         let pins: Vec<_> = packages(&pins).filter_map(Package::pin).collect();
         assert_eq!(pins, [("a-b", "1.0"), ("f", "2")]);

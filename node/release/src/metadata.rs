@@ -26,7 +26,8 @@ type EntryPoints<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
 /// The contents of a release's metadata folder.
 pub(crate) fn files(archive: &Archive) -> Files {
     let manifest = lock::table(&archive.source, MANIFEST);
-    let setup = read_ini(archive.source.get(SETUP_CFG).map_or("", File::text));
+    let setup = archive.source.get(SETUP_CFG).map(File::text);
+    let setup = read_ini(setup.as_deref().unwrap_or_default());
     let field = |name: &str| {
         let tables = [
             &manifest["project"],
@@ -47,7 +48,8 @@ pub(crate) fn files(archive: &Archive) -> Files {
     let entry_points = entry_points(&manifest, &setup);
     // In setup.cfg, a version can be a directive such as `attr: shop.__version__`.
     let declared = field("version").filter(|version| !version.contains(':'));
-    let version = match declared.or_else(|| version_in_code(&archive.source, &manifest, name)) {
+    let in_code = version_in_code(&archive.source, &manifest, name);
+    let version = match declared.or(in_code.as_deref()) {
         Some(version) => version,
         // Code that looks up its own version usually has a better fallback than ours.
         None if entry_points.is_empty() => return files,
@@ -118,7 +120,7 @@ fn entry_points<'a>(manifest: &'a Json, setup: &'a Json) -> EntryPoints<'a> {
 }
 
 /// A literal `__version__`, in the files where build backends usually look for it.
-fn version_in_code<'a>(source: &'a Files, manifest: &Json, name: &str) -> Option<&'a str> {
+fn version_in_code(source: &Files, manifest: &Json, name: &str) -> Option<String> {
     let configured =
         ["hatch", "pdm"].map(|tool| manifest["tool"][tool]["version"]["path"].as_str());
     let mut paths: Vec<_> = configured
@@ -131,13 +133,16 @@ fn version_in_code<'a>(source: &'a Files, manifest: &Json, name: &str) -> Option
         paths.extend([format!("{module}{ending}"), format!("src/{module}{ending}")]);
     }
     let files = paths.iter().filter_map(|path| source.get(path));
-    files.flat_map(|file| file.text().lines()).find_map(|line| {
+    let texts: Vec<_> = files.map(|file| file.text()).collect();
+    texts.iter().flat_map(|text| text.lines()).find_map(|line| {
         let (_, value) = line.strip_prefix("__version__")?.split_once('=')?;
         let (version, _) = value
             .trim()
             .strip_prefix(['"', '\''])?
             .split_once(['"', '\''])?;
-        version.starts_with(char::is_numeric).then_some(version)
+        version
+            .starts_with(char::is_numeric)
+            .then(|| version.to_owned())
     })
 }
 

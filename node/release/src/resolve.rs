@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::Value as Json;
-use snakepit_report::format::{first_names, without_byte_order_mark};
+use snakepit_report::format::first_names;
 use snakepit_report::{Error, Result, failed};
 
 use crate::archive::{Files, LOCK, MANIFEST};
@@ -17,6 +17,7 @@ use crate::lock::{
 };
 use crate::metadata::SETUP_CFG;
 use crate::selection::Selection;
+use crate::source::read_text;
 use crate::workspace::{self, SIBLINGS, UV_LOCK, inside};
 use crate::{credentials, fingerprint, programs, review};
 
@@ -135,11 +136,9 @@ impl<'a> Project<'a> {
         let (mut lists, mut includes_outside) = (BTreeMap::<String, String>::new(), false);
         let mut unread = vec![REQUIREMENTS.to_owned()];
         while let Some(name) = unread.pop() {
-            let Ok(bytes) = fs::read(dir.join(&name)) else {
+            let Some(text) = read_text(&dir.join(&name))? else {
                 continue;
             };
-            // Without its zeros, UTF-16 from PowerShell reads as ASCII.
-            let text = String::from_utf8_lossy(&bytes).replace(['\0', '\u{fffd}'], "");
             if source.contains_key(&name) && !Selection::read(dir)?.names(&name) {
                 credentials::check(&name, &text)?;
             }
@@ -154,16 +153,17 @@ impl<'a> Project<'a> {
             lists.insert(name, text);
         }
         let base = workspace::locked_in(dir).unwrap_or(dir);
-        let locks = [(UV_LOCK, base), (PYLOCK, dir), (POETRY_LOCK, dir)].into_iter();
-        let locks = locks
-            .filter_map(|(name, it)| Some((name.into(), fs::read_to_string(it.join(name)).ok()?)));
+        let mut locks = BTreeMap::new();
+        for (name, folder) in [(UV_LOCK, base), (PYLOCK, dir), (POETRY_LOCK, dir)] {
+            locks.extend(read_text(&folder.join(name))?.map(|text| (name.to_owned(), text)));
+        }
         Ok(Self {
             dir,
             base,
             source,
             extras,
             manifest: lock::table(source, MANIFEST),
-            locks: locks.collect(),
+            locks,
             lists,
             includes_outside,
         })
@@ -239,9 +239,7 @@ impl<'a> Project<'a> {
     /// Whether a packed `requirements.txt` names packages that nodes lack, or includes a file.
     fn has_requirements(&self) -> bool {
         let text = self.lists.get(REQUIREMENTS).map_or("", String::as_str);
-        let mut names = without_byte_order_mark(text)
-            .lines()
-            .map(|it| split_name(it.trim()).0);
+        let mut names = text.lines().map(|it| split_name(it.trim()).0);
         self.source.contains_key(REQUIREMENTS)
             && names.any(|name| {
                 let is_package =
@@ -281,14 +279,8 @@ impl<'a> Project<'a> {
     /// The Python versions that Poetry has locked for. On others, its markers would skip every package.
     fn poetry_python(&self, input: &str) -> String {
         let lock = self.table(input);
-        let range = lock["metadata"]["python-versions"]
-            .as_str()
-            .unwrap_or_default();
-        // Poetry also allows `3.11` and `>=3.9 <3.12`.
-        match range.starts_with(char::is_numeric) {
-            true => format!("~{range}"),
-            false => range.replace(" <", ",<"),
-        }
+        let range = lock["metadata"]["python-versions"].as_str();
+        range.unwrap_or_default().to_owned()
     }
 
     /// Fingerprints of what the lock depends on, except for the indexes: of the packed files, and of everything else.
@@ -310,7 +302,7 @@ impl<'a> Project<'a> {
         let mut others = target.requirements.clone();
         others.extend(version.filter(|_| self.locks.contains_key(UV_LOCK)));
         let root = workspace::uv_root(self.dir);
-        others.extend(root.and_then(|root| fs::read_to_string(root.join(MANIFEST)).ok()));
+        others.extend(root.and_then(|root| snakepit_proto::text::read(root.join(MANIFEST)).ok()));
         for (name, text) in self.locks.iter().chain(&self.lists) {
             let is_packed =
                 self.source.contains_key(name) && (name != UV_LOCK || self.base == self.dir);

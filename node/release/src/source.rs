@@ -3,9 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use snakepit_proto::text;
 use snakepit_report::format::first_names;
 use snakepit_report::{Error, Result, failed};
 
@@ -342,6 +344,16 @@ pub(crate) fn read(listing: &Listing, locate: impl Fn(&str) -> PathBuf) -> Resul
     files.collect()
 }
 
+/// Read a project's file that must be text. `None` if it cannot be opened.
+pub(crate) fn read_text(path: &Path) -> Result<Option<String>> {
+    match text::read(path) {
+        Err(error) if error.kind() == ErrorKind::InvalidData => {
+            Err(Error::file("read", path)(error))
+        }
+        text => Ok(text.ok()),
+    }
+}
+
 fn is_clutter(path: &Path, name: &str) -> bool {
     CLUTTER.contains(&name)
         || name.ends_with(".egg-info")
@@ -373,10 +385,14 @@ fn secrecy(path: &Path, name: &str) -> Option<&'static str> {
     }
 }
 
+/// The content of a file. Empty if it is unreadable or binary.
+fn text_to_search(path: &Path) -> String {
+    let bytes = fs::read(path).unwrap_or_default();
+    text::decode(&bytes).unwrap_or_default().into_owned()
+}
+
 fn has_secret_field(path: &Path) -> bool {
-    let text = path
-        .is_file()
-        .then(|| fs::read_to_string(path).unwrap_or_default());
+    let text = path.is_file().then(|| text_to_search(path));
     text.is_some_and(|it| OAUTH_FIELDS.iter().any(|field| it.contains(field)))
 }
 
@@ -386,7 +402,7 @@ fn has_private_key(path: &Path) -> bool {
     if !path.metadata().is_ok_and(is_small) {
         return false;
     }
-    let text = fs::read_to_string(path).unwrap_or_default();
+    let text = text_to_search(path);
     text.split("-----BEGIN ").skip(1).any(|block| {
         let mut parts = block.split("-----");
         let (label, body) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));

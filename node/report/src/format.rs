@@ -40,11 +40,6 @@ pub fn human_ms(ms: u64) -> String {
     text
 }
 
-/// The text of a file without the byte order mark that some editors write.
-pub fn without_byte_order_mark(text: &str) -> &str {
-    text.strip_prefix('\u{feff}').unwrap_or(text)
-}
-
 /// Truncate text to at most `chars_max` characters. Truncated text ends with `…`.
 pub fn cut(text: &str, chars_max: usize) -> String {
     match fits(text, chars_max) {

@@ -9,6 +9,7 @@ use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::{ClientConfig, RootCertStore};
 
 use super::tls::client_config;
+use crate::text;
 
 /// The configuration of a client that trusts the authorities in a PEM file, or without a file those of this machine.
 ///
@@ -40,7 +41,7 @@ pub fn authorities_config(file: Option<&Path>) -> io::Result<Arc<ClientConfig>> 
 }
 
 fn add_file(roots: &mut RootCertStore, file: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    for certificate in CertificateDer::pem_file_iter(file)? {
+    for certificate in CertificateDer::pem_slice_iter(&text::read_pem(file)?) {
         roots.add(certificate?)?;
     }
     if roots.is_empty() {

@@ -88,7 +88,7 @@ impl NodeKeys {
     /// The text has no valid keys, or the file cannot be written.
     pub fn copy(path: &Path, text: &str) -> io::Result<bool> {
         Self::parse(path, text)?;
-        if fs::read_to_string(path).is_ok_and(|old| old == text) {
+        if crate::text::read(path).is_ok_and(|old| old == text) {
             return Ok(false);
         }
         match path.exists() {
@@ -131,13 +131,12 @@ impl NodeKey {
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    let text = fs::read_to_string(path).map_err(|error| {
+    let text = crate::text::read(path).map_err(|error| {
         let message = format!("cannot read the node key {}: {error}", path.display());
         io::Error::new(error.kind(), message)
     })?;
     warn_if_exposed(path);
-    // Editors on Windows begin files with a byte order mark.
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    Ok(text)
 }
 
 /// Kubernetes mounts secrets in this way, so it is no error.

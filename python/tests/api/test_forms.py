@@ -119,9 +119,9 @@ def test_text_from_excel_loses_its_byte_order_mark(api):
             api, "call/scan", {"image": b"", "label": ("list.csv", "émail,name".encode(encoding))}
         ).json()
 
-    assert send("utf-8-sig")["result"][1] == "émail,name"
-    for encoding in ("utf-16", "cp1252"):
-        assert 'save it as UTF-8, which in Excel is "CSV UTF-8"' in send(encoding)["detail"]
+    for encoding in ("utf-8-sig", "utf-16"):
+        assert send(encoding)["result"][1] == "émail,name"
+    assert 'save it as UTF-8, which in Excel is "CSV UTF-8"' in send("cp1252")["detail"]
 
 
 def test_foreign_pages_cannot_send_a_form(session, origin):

@@ -183,9 +183,10 @@ def test_the_log_is_read_in_both_directions(session):
 
 def test_an_error_names_what_is_wrong_with_the_input(api, session):
     x = session.at(name="x")
-    x("PUT variable", '{"value": "é"}\r\n'.encode("utf-8-sig"))
+    for encoding in ("utf-8-sig", "utf-16"):
+        x("PUT variable", '{"value": "é"}\r\n'.encode(encoding))
     for body, cause in [
-        ('{"value": 1}'.encode("utf-16"), "UTF-8"),
+        ('{"value": 1}'.encode("utf-16-le"), "UTF-8"),
         ('{"value": "é"}'.encode("cp1252"), "UTF-8"),
         (b"{'value': 1}", "not JSON"),
         (b"--boundary\r\n\xff", "multipart"),

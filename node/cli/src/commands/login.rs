@@ -2,7 +2,7 @@
 //! of this Unix user connect with it, unless they name other nodes.
 
 use std::fs::{self, DirBuilder};
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io::{self, IsTerminal as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::thread;
@@ -72,9 +72,7 @@ pub(crate) fn logout(context: &Context) -> Result {
 /// Read one line from the terminal without showing it, or all of standard input. `None` if the user presses Ctrl-C.
 async fn ask() -> io::Result<Option<String>> {
     if !io::stdin().is_terminal() {
-        let mut bytes = Vec::new();
-        io::stdin().read_to_end(&mut bytes)?;
-        return ConnectionString::decode(&bytes).map(Some);
+        return snakepit_proto::text::read_from(io::stdin()).map(Some);
     }
     note!(
         "paste the connection string from `snakepit user add` and press Enter (input is hidden):"

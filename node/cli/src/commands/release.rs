@@ -195,7 +195,7 @@ async fn cancel(context: &Context, client: &Client, pool: &str, candidate: &Rele
 fn current_project() -> Result<Option<String>> {
     let current = std::env::current_dir().unwrap_or_default();
     for dir in current.ancestors() {
-        let manifest = std::fs::read_to_string(dir.join(MANIFEST)).unwrap_or_default();
+        let manifest = snakepit_proto::text::read(dir.join(MANIFEST)).unwrap_or_default();
         match Project::read(dir) {
             Ok(project) => return Ok(Some(project.name)),
             Err(error) if manifest.contains("tool.snakepit") => {

@@ -1,14 +1,15 @@
 //! Parsers for arguments: durations, `key=value` pairs and values.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use clap::Command;
 use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
 use serde_json::Value as Json;
-use snakepit_client::bytes_to_json;
+use snakepit_client::{bytes_to_json, type_name_of};
 use snakepit_config::expand_home;
 use snakepit_machine::json;
-use snakepit_report::format::without_byte_order_mark;
+use snakepit_proto::text;
 pub(crate) use snakepit_report::times::duration;
 
 /// Replace `~` and `$HOME` at the beginning of all paths. A shell does this for `--out ~/x`, but not for `--out=~/x`, and
@@ -45,20 +46,28 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
 
 /// Parse the value of a variable or program. For the types `string`, `choice` and `module`, it is the text itself. For
 /// `bytes`, it is the given bytes, or a JSON object that encodes bytes. For other types, it is JSON, or else a string, or
-/// else bytes. A byte order mark is skipped only before JSON.
+/// else bytes.
 pub(crate) fn value(bytes: &[u8], type_name: Option<&str>) -> Json {
-    let Ok(text) = std::str::from_utf8(bytes) else {
+    let Some(text) = as_text(bytes) else {
         return bytes_to_json(bytes);
     };
-    let unmarked = without_byte_order_mark(text);
-    let json_or_text = |text: &str| json::read(unmarked).unwrap_or_else(|_| text.into());
     match type_name {
-        Some("string" | "choice" | "module") => Json::String(text.to_owned()),
-        Some("bytes") => match json_or_text(text) {
-            Json::Object(encoded) => Json::Object(encoded),
+        Some("string" | "choice" | "module") => text.into(),
+        Some("bytes") => match json::read(&text) {
+            Ok(encoded) if type_name_of(&encoded) == "bytes" => encoded,
             _ => bytes_to_json(bytes),
         },
-        _ => json_or_text(text),
+        _ => json::read(&text).unwrap_or_else(|_| text.into()),
+    }
+}
+
+/// The content of a file, unless it is binary. Binary data can start like UTF-16, and most byte pairs are valid in it, so
+/// UTF-16 only counts as text if it has no control characters other than whitespace.
+pub(super) fn as_text(bytes: &[u8]) -> Option<Cow<'_, str>> {
+    let is_binary = |it: char| it.is_ascii_control() && !it.is_ascii_whitespace();
+    match text::decode(bytes).ok()? {
+        Cow::Owned(converted) if converted.contains(is_binary) => None,
+        text => Some(text),
     }
 }
 
@@ -87,9 +96,6 @@ mod tests {
         assert!(pair("=1").is_err() && pair("a").is_err());
         assert_eq!(value(b"1.5", None), json!(1.5));
         assert_eq!(value(b"[1]", None), json!([1]));
-        let marked = "\u{feff}[1]".as_bytes();
-        assert_eq!(value(marked, None), json!([1]));
-        assert_eq!(value(marked, Some("bytes")), bytes_to_json(marked));
         assert_eq!(value(b"[1]", Some("string")), json!("[1]"));
         assert_eq!(value(b"1", Some("choice")), json!("1"));
         assert_eq!(value(b"\"x\"", None), json!("x"));
@@ -98,5 +104,28 @@ mod tests {
         let bytes = json!({"__snakepit_bytes__": "aGk="});
         assert_eq!(value(b"hi", Some("bytes")), bytes);
         assert_eq!(value(bytes.to_string().as_bytes(), Some("bytes")), bytes);
+    }
+
+    #[test]
+    fn files_are_decoded_and_bytes_stay_bytes() {
+        let texts: [(&[u8], _); 4] = [
+            (b"\xef\xbb\xbfapproved", json!("approved")),
+            (b"\xef\xbb\xbf{\"a\": 1}", json!({"a": 1})),
+            (b"\xff\xfe[\x001\0]\0\r\0\n\0", json!([1])),
+            (b"\xfe\xff\0\xe9\0\r\0\n", json!("é\r\n")),
+        ];
+        for (file, expected) in texts {
+            assert_eq!(value(file, None), expected);
+            assert_eq!(value(file, Some("bytes")), bytes_to_json(file));
+        }
+        assert_eq!(value(b"\xff\xfe1\0", Some("string")), json!("1"));
+        // Quiet 16-bit audio, UTF-32, and an unpaired surrogate.
+        for file in [
+            &b"\xff\xfe\x02\0\x90\xff"[..],
+            b"\xff\xfe\0\0a\0\0\0",
+            b"\xff\xfe\0\xd8",
+        ] {
+            assert_eq!(value(file, None), bytes_to_json(file));
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Values and files that commands read. In all commands, `-` stands for standard input or standard output.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -7,21 +8,11 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FileType, fstat, tell};
 use serde_json::Value as Json;
 use snakepit_machine::json;
-use snakepit_report::format::without_byte_order_mark;
+use snakepit_proto::text;
 
 use super::arguments;
 use crate::output::warn;
 use crate::{Error, Result, note};
-
-const JSON_EXTENSIONS: [&str; 3] = ["json", "jsonc", "json5"];
-/// The starts and ends of comments and of opening code fences.
-const PREAMBLES: [(&str, &str); 5] = [
-    ("//", "\n"),
-    ("#", "\n"),
-    ("/*", "*/"),
-    ("```", "\n"),
-    ("~~~", "\n"),
-];
 
 /// The value of a command that creates or changes something.
 #[derive(Debug, clap::Args)]
@@ -47,11 +38,17 @@ impl ValueArg {
             None => argument(given)?,
         };
         let value = arguments::value(&bytes, type_name);
-        if (self.file.is_some() || given == "-")
-            && matches!(type_name, None | Some("any"))
-            && let Some(warning) = json_warning(&bytes, self.file.as_deref())
-        {
-            warn(&Error::failed(warning));
+        match type_name {
+            None | Some("any") if self.file.is_some() || given == "-" => {
+                if let Some(warning) = untyped_warning(&bytes) {
+                    warn(&Error::failed(warning));
+                }
+            }
+            Some("string" | "choice" | "module") if !value.is_string() => {
+                let path = self.file.as_deref().unwrap_or(Path::new(given));
+                text::read_from(&*bytes).map_err(Error::file("read", path))?;
+            }
+            _ => {}
         }
         Ok(value)
     }
@@ -59,45 +56,26 @@ impl ValueArg {
 
 /// The first error in a file, if it is text but not JSON.
 fn json_error(bytes: &[u8]) -> Option<String> {
-    let text = without_byte_order_mark(std::str::from_utf8(bytes).ok()?);
-    Some(json::read(text).err()?.to_string())
+    Some(json::read(&arguments::as_text(bytes)?).err()?.to_string())
 }
 
-/// The warning for input that was probably meant to be JSON, but isn't.
-fn json_warning(bytes: &[u8], path: Option<&Path>) -> Option<String> {
-    let extension = path.and_then(Path::extension).unwrap_or_default();
-    let has_json_name = JSON_EXTENSIONS
-        .iter()
-        .any(|it| extension.eq_ignore_ascii_case(it));
-    // Without its zeros and its byte order mark, UTF-16 reads as ASCII.
-    let text = String::from_utf8_lossy(bytes).replace(['\0', '\u{fffd}', '\u{feff}'], "");
-    if std::str::from_utf8(bytes).is_err() {
-        let is_json = has_json_name || (looks_like_json(&text) && json::read(&text).is_ok());
-        return is_json.then(|| {
+/// The warning for a file that is stored as another type than its first bytes suggest.
+fn untyped_warning(bytes: &[u8]) -> Option<String> {
+    let opens_json = |bytes: &[u8]| matches!(bytes.trim_ascii_start(), [b'{' | b'[', ..]);
+    let Some(text) = arguments::as_text(bytes) else {
+        return opens_json(bytes).then(|| {
             "the value looks like JSON but is not UTF-8, so it is stored as bytes; hint: save the file as UTF-8".into()
         });
+    };
+    let error = json::read(&text).err()?;
+    if opens_json(text.as_bytes()) {
+        return Some(format!(
+            "the value looks like JSON but does not parse, so it is stored as text: {error}; hint: fix the file; JSON does not allow NaN, comments, trailing commas or single quotes"
+        ));
     }
-    let error = json_error(bytes).filter(|_| has_json_name || looks_like_json(&text))?;
-    Some(format!(
-        "the value looks like JSON but does not parse, so it is stored as text: {error}; hint: fix the file; JSON does not allow NaN, comments, code fences, trailing commas or single quotes"
-    ))
-}
-
-/// Whether a text starts with an object or an array, possibly after comments or a code fence.
-fn looks_like_json(text: &str) -> bool {
-    let text = text.trim_start();
-    let mut rest = text;
-    while let Some((_, end)) = PREAMBLES.iter().find(|(start, _)| rest.starts_with(start)) {
-        rest = rest
-            .split_once(end)
-            .map_or("", |(_, after)| after.trim_start());
-    }
-    // After a comment or a heading, a word in brackets is a TOML table or a Markdown link.
-    let is_label = rest.len() < text.len()
-        && rest
-            .trim_start_matches(['[', '!'])
-            .starts_with(char::is_alphabetic);
-    rest.starts_with(['{', '[']) && !is_label
+    matches!(text, Cow::Owned(_)).then(|| {
+        "the value starts with the byte order mark of UTF-16, so it is stored as text; hint: in `var set`, choose with --type string or --type bytes".into()
+    })
 }
 
 /// The bytes of a value on the command line. A dash stands for standard input.
@@ -133,8 +111,13 @@ pub(crate) fn is_standard(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-/// Read a file.
-pub(crate) fn read(path: &Path) -> Result<Vec<u8>> {
+/// Read a file of JSON.
+pub(crate) fn read_text(path: &Path) -> Result<String> {
+    text::read_from(&*read(path)?).map_err(Error::file("read", path))
+}
+
+/// Read a file's bytes.
+fn read(path: &Path) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let result = match is_standard(path) {
         true => io::stdin().lock().read_to_end(&mut bytes),

@@ -1,9 +1,9 @@
 //! The file in which `snakepit login` keeps the connection string of a user.
 
+use std::io;
 use std::path::PathBuf;
-use std::{fs, io};
 
-use snakepit_client::ConnectionString;
+use snakepit_proto::text;
 
 use crate::{Error, Result};
 
@@ -17,8 +17,8 @@ pub(crate) fn read() -> Result<Option<String>> {
     let Some(path) = path() else {
         return Ok(None);
     };
-    match fs::read(&path).and_then(|bytes| ConnectionString::decode(&bytes)) {
-        Ok(text) => Ok(Some(text)),
+    match text::read(&path) {
+        Ok(text) => Ok(Some(text.trim().to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Error::file("read", &path)(error)
             .hint("correct its permissions, or remove it with `snakepit logout`")),

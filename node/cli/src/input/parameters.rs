@@ -7,7 +7,6 @@ use serde_json::Value as Json;
 use snakepit_client::argument_from_text;
 use snakepit_machine::json;
 use snakepit_proto::bridge::ToolSpec;
-use snakepit_report::format::without_byte_order_mark;
 
 use super::arguments::pair;
 use super::files;
@@ -42,15 +41,14 @@ impl Parameters {
 /// The parameters of --json or --file.
 fn object(json: Option<&str>, file: Option<&Path>) -> Result<BTreeMap<String, Json>> {
     let file = file.or(json.filter(|text| *text == "-").map(Path::new));
-    let bytes = match (file, json) {
-        (Some(path), _) => files::read(path)?,
+    let text = match (file, json) {
+        (Some(path), _) => files::read_text(path)?,
         (None, Some(text)) => text.into(),
         (None, None) => return Ok(BTreeMap::new()),
     };
     let invalid =
         |problem: &str| Error::usage(format!("the parameters are not a JSON object: {problem}"));
-    let text = std::str::from_utf8(&bytes).map_err(|error| invalid(&error.to_string()))?;
-    match json::read(without_byte_order_mark(text)) {
+    match json::read(&text) {
         Ok(Json::Object(object)) => Ok(object.into_iter().collect()),
         Ok(_) => Err(invalid("use the form {\"name\": value}")),
         Err(error) => Err(invalid(&error.to_string())),

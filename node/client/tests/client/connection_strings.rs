@@ -54,17 +54,6 @@ proptest! {
             Err(error) => prop_assert!(false, "{:?}", error),
         }
     }
-
-    #[test]
-    fn files_are_decoded_or_refused(
-        start in prop::sample::select(vec![vec![], vec![0xff, 0xfe], vec![0xfe, 0xff]]),
-        rest in any::<Vec<u8>>(),
-    ) {
-        if let Ok(text) = ConnectionString::decode(&[start, rest].concat()) {
-            let is_clean = !text.contains('\0') && !text.starts_with('\u{feff}');
-            prop_assert!(is_clean);
-        }
-    }
 }
 
 #[test]

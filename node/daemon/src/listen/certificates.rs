@@ -185,8 +185,9 @@ impl Files {
     }
 
     fn custom_certificate(&self) -> anyhow::Result<CertifiedKey> {
+        let read = |path| snakepit_proto::text::read_pem(path).map_err(pem::Error::Io);
         let path = &self.certificate;
-        let chain = CertificateDer::pem_file_iter(path).and_then(|items| items.collect());
+        let chain = read(path).and_then(|pem| CertificateDer::pem_slice_iter(&pem).collect());
         let chain: Vec<_> = chain.map_err(|error| pem_file_error("certificate", path, &error))?;
         if chain.is_empty() {
             return Err(pem_file_error(
@@ -196,7 +197,7 @@ impl Files {
             ));
         }
         let path = &self.certificate_key;
-        let key = PrivateKeyDer::from_pem_file(path);
+        let key = read(path).and_then(|pem| PrivateKeyDer::from_pem_slice(&pem));
         let key = key.map_err(|error| pem_file_error("certificate_key", path, &error))?;
         CertifiedKey::from_der(chain, key, &provider()).map_err(|error| {
             anyhow::anyhow!(

@@ -1,7 +1,7 @@
 //! Keys in the text format of signed notes: `PRIVATE+KEY+name+id+secret` and `name+id+public`.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -63,8 +63,7 @@ impl SigningKey {
 
     /// Read a key file.
     pub fn load(path: &Path) -> Result<Self, KeyError> {
-        let text = fs::read_to_string(path)?;
-        Self::parse(snakepit_report::format::without_byte_order_mark(&text).trim())
+        Self::parse(snakepit_proto::text::read(path)?.trim())
     }
 
     /// Write a new key file that only its owner may read (mode 0600); an existing one is never replaced.

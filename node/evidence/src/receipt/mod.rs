@@ -16,7 +16,6 @@ use snakepit_client::{Client, EventQuery, GetCheckpointResponse, StoredEvent};
 use snakepit_machine::Event;
 use snakepit_proto::hex;
 use snakepit_report::file::AtomicFile;
-use snakepit_report::format::without_byte_order_mark;
 use snakepit_report::{Error, Result, failed};
 use snakepit_storage::tree::leaf_hash;
 
@@ -24,6 +23,7 @@ pub use self::statement::Statement;
 use crate::checkpoint::Checkpoint;
 use crate::event::put_fields;
 use crate::export::decode_whole;
+use crate::verify::read_note;
 
 /// How a receipt of any format begins.
 const MAGIC: &str = r#"{"format":"snakepit-receipt/"#;
@@ -78,9 +78,8 @@ pub async fn write(
 ) -> Result<(Statement, bool)> {
     check_replaceable(path)?;
     let tree = client.session_checkpoint(session).await?;
-    let statement = Statement::from_note(&tree.statement).ok_or_else(|| {
-        failed!("this node cannot issue receipts").hint("connect to a node of 0.6.0 or later")
-    })?;
+    let statement = Statement::from_note(&tree.statement)
+        .ok_or_else(|| failed!("the node sent an invalid statement for the receipt"))?;
     let mut header = Header {
         format: statement.format(),
         omits: OMITS,
@@ -152,8 +151,7 @@ async fn prove_extension(
     tree: &GetCheckpointResponse,
     file: &Path,
 ) -> Result<Option<Consistency>> {
-    let note = std::fs::read_to_string(file).map_err(Error::file("read", file))?;
-    let earlier = Checkpoint::unverified(without_byte_order_mark(&note));
+    let earlier = Checkpoint::unverified(&read_note(file)?);
     let Checkpoint { size, root, .. } =
         earlier.map_err(|error| failed!("{}: {error}", file.display()))?;
     if size == 0 {

@@ -112,6 +112,35 @@ fn fields_get_the_types_of_the_schema() {
     }
 }
 
+#[test]
+fn files_in_utf16_are_text_unless_the_parameter_takes_bytes() {
+    let utf16 = |text: &str| -> Vec<u8> {
+        let text = format!("\u{feff}{text}");
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+    };
+    let string = r#"{"type":"string"}"#;
+    // The size limit applies to the decoded text.
+    let long = "a".repeat(BYTES_MAX);
+    #[rustfmt::skip]
+    let cases = [
+        (string, Kind::File, "é\r\n", r#""é\r\n""#),
+        (string, Kind::File, &long, &format!("\"{long}\"")),
+        (r#"{"type":"object"}"#, Kind::File, "{\"a\":1}\r\n", r#"{"a":1}"#),
+        (r#"{"type":"array","items":{"type":"integer"}}"#, Kind::File, "[1]\r\n", "[1]"),
+        ("{}", Kind::Json, "1", "1"),
+    ];
+    for (schema, kind, text, expected) in cases {
+        let request = request(schema, kind, &[&utf16(text)]).unwrap();
+        assert_eq!(request.parameters["x"].value, expected.as_bytes(), "{text}");
+    }
+    for schema in [BYTES, "{}"] {
+        let request = request(schema, Kind::File, &[&utf16("é")]).unwrap();
+        assert_eq!(request.binary_parameters["x"], utf16("é"));
+    }
+    let too_large = request(string, Kind::File, &[&utf16(&"語".repeat(BYTES_MAX / 2))]);
+    assert_eq!(too_large, Err(FormError::TooLarge));
+}
+
 /// The JSON of the required argument `x` in a form such as `x=1&x=2`, or why the form is rejected.
 fn required_argument(schema: &str, type_name: &str, fields: &str) -> String {
     let mut form = Form::default();

@@ -63,7 +63,9 @@ impl<'i> Keyword<'i, Texts> for Own {
     fn is_valid(&self, instance: Instance<'i>) -> bool {
         match self {
             Self::Step => budget::step(),
-            Self::Base64 => (instance.as_string()).is_none_or(|text| digits::is_base64(&text)),
+            Self::Base64 => {
+                (instance.as_string()).is_none_or(|text| digits::decode(&text).is_some())
+            }
             Self::FloatStep(step) => instance.float().is_none_or(|number| {
                 let count = number / step;
                 (count - count.round()).abs() <= count.abs() * 4.0 * f64::EPSILON

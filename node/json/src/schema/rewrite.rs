@@ -4,6 +4,8 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use jsonschema::JsonType;
 use serde_json::Value as Json;
 use snakepit_machine::json::DEPTH_MAX;
@@ -224,7 +226,9 @@ impl<'a> Marker<'a> {
         if value.kind() == JsonType::String && parts().any(|part| part.is_base64) {
             let output = self.edits.replace(value);
             output.extend(["{\"", markers::BYTES, "\":\""]);
-            digits::push_standard(&value.name(), output);
+            // The checker has already validated the string.
+            let bytes = digits::decode(&value.name()).unwrap_or_default();
+            BASE64.encode_string(bytes, output);
             output.push_str("\"}");
         }
         self.edits.growth() <= self.growth_max

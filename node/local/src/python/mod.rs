@@ -2,7 +2,6 @@
 
 mod checks;
 
-use std::fs;
 use std::path::Path;
 
 use snakepit_report::{Error, Result, failed};
@@ -34,7 +33,7 @@ pub fn environment_in(dir: &Path) -> Option<String> {
     let own = Some(dir.join(".venv")).filter(|venv| venv.join("pyvenv.cfg").exists());
     let shared = || {
         let is_workspace = |root: &&Path| {
-            let manifest = fs::read_to_string(root.join("pyproject.toml"));
+            let manifest = snakepit_proto::text::read(root.join("pyproject.toml"));
             manifest.is_ok_and(|text| text.contains("tool.uv.workspace"))
         };
         let venv = dir.ancestors().skip(1).find(is_workspace)?.join(".venv");
@@ -71,6 +70,8 @@ pub fn folder_of(adapter: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -1,7 +1,13 @@
 //! Reads a pool's `env_file`. It holds secrets, so no message quotes it.
+//!
+//! The parser is our own, because no crate reads the documented syntax. `dotenvy` always expands `$NAME`, which truncates
+//! passwords, and it prefers the node's environment, with its secrets, to earlier lines. It also lacks `${NAME:-default}`,
+//! `\t` and `\r`, and rejects unquoted spaces. `dotenv-parser` and `env-file-reader` lack escapes and unquoted spaces too.
 
 use std::collections::BTreeMap;
 use std::io;
+
+use snakepit_proto::text;
 
 use crate::problem::Problem;
 use crate::settings::{PoolSettings, RESERVED, is_node_only};
@@ -26,7 +32,7 @@ pub(crate) async fn read(settings: &PoolSettings) -> io::Result<Secrets> {
             let problem = format!("not a file of at most {} KiB", BYTES_MAX >> 10);
             return Err(io::Error::other(problem));
         }
-        let text = tokio::fs::read_to_string(path).await?;
+        let text = text::read_from(&*tokio::fs::read(path).await?)?;
         if let Some(warning) = literal_references(settings, &text) {
             tracing::warn!(pool = settings.name, "{warning}");
         }
@@ -44,7 +50,7 @@ impl PoolSettings {
     pub fn env_file_warning(&self) -> Option<String> {
         let file = std::fs::metadata(&self.env_file).ok();
         file.filter(|file| file.is_file() && file.len() <= BYTES_MAX)?;
-        literal_references(self, &std::fs::read_to_string(&self.env_file).ok()?)
+        literal_references(self, &text::read(&self.env_file).ok()?)
     }
 }
 
@@ -67,7 +73,7 @@ fn literal_references(settings: &PoolSettings, text: &str) -> Option<String> {
 }
 
 fn parse(text: &str, expands: bool) -> Result<Secrets, String> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let text = text.replace("\r\n", "\n");
     let (mut secrets, mut rest) = (Secrets::new(), text.trim_start());
     while !rest.is_empty() {
         let start = text.len() - rest.len();
@@ -100,11 +106,10 @@ fn assignment<'a>(text: &'a str, secrets: &mut Secrets, expands: bool) -> Result
     let (value, rest) = match rest.trim_start_matches(is_blank).split_at_checked(1) {
         Some((quote @ ("'" | "\""), rest)) => {
             let (value, rest) = quoted(rest, quote == "\"").ok_or("has no closing quote")?;
-            let (after, rest) = split_line(rest);
-            if !without_comment(after).is_empty() && !after.starts_with('#') {
+            if !ends_line(rest) {
                 return Err("has text after the closing quote".into());
             }
-            (value, rest)
+            (value, split_line(rest).1)
         }
         _ => {
             let (line, rest) = split_line(rest);
@@ -116,9 +121,6 @@ fn assignment<'a>(text: &'a str, secrets: &mut Secrets, expands: bool) -> Result
     } else {
         value
     };
-    if value.contains('\0') {
-        return Err("contains a NUL byte".into());
-    }
     secrets.insert(name.to_owned(), value);
     Ok(rest)
 }
@@ -165,9 +167,24 @@ fn quoted(text: &str, is_double: bool) -> Option<(String, &str)> {
                 letter @ ('"' | '\\') => value.push(letter),
                 letter => value.extend(['\\', letter]),
             },
+            // python-dotenv writes `'it\'s'`. At the end of a value, as in `'C:\'`, the backslash is literal.
+            ('\\', false)
+                if letters
+                    .as_str()
+                    .strip_prefix('\'')
+                    .is_some_and(|rest| !ends_line(rest)) =>
+            {
+                value.extend(letters.next());
+            }
             (letter, _) => value.push(letter),
         }
     }
+}
+
+/// Whether the first line of the text has only blanks and a comment.
+fn ends_line(text: &str) -> bool {
+    let line = split_line(text).0;
+    line.starts_with('#') || without_comment(line).is_empty()
 }
 
 fn split_line(text: &str) -> (&str, &str) {
@@ -193,17 +210,37 @@ mod tests {
             ("A=", ""),
             ("A=1\r# comment\rA=2", "2"),
             ("A=é'", "é'"),
+            // From python-dotenv's `set_key`.
+            (r"A='it\'s \'a\''", "it's 'a'"),
+            ("export A='one\ntwo'", "one\ntwo"),
+            (r"A='C:\dir\' # comment", r"C:\dir\"),
             (r#"A='a\n " #' # comment"#, r#"a\n " #"#),
             (r#"A="a\n\"\\\d ${B}""#, "a\n\"\\\\d ${B}"),
             ("A=\"one\r\n\r\n# two\"", "one\n\n# two"),
         ] {
-            let secrets = parse(
-                &format!("\u{feff}# comment\r\n\r\n{line}\r\nexported=1"),
-                false,
-            )
-            .unwrap();
+            let secrets = parse(&format!("# comment\r\n\r\n{line}\r\nexported=1"), false).unwrap();
             let expected = [("A", value), ("exported", "1")].map(|(a, b)| (a.into(), b.into()));
             assert_eq!(secrets, Secrets::from(expected), "{line}");
+        }
+    }
+
+    #[tokio::test]
+    async fn files_from_powershell_are_decoded() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let settings = PoolSettings {
+            env_file: file.path().display().to_string(),
+            ..PoolSettings::default()
+        };
+        let units = "\u{feff}A=s3crét\r\n".encode_utf16();
+        std::fs::write(&file, Vec::from_iter(units.flat_map(u16::to_le_bytes))).unwrap();
+        assert_eq!(read(&settings).await.unwrap()["A"], "s3crét");
+        for content in [b"A=1\nB=s3cr\xe9t", b"A=1\nB=s3cr\0t"] {
+            std::fs::write(&file, content).unwrap();
+            let error = read(&settings).await.unwrap_err().to_string();
+            assert!(
+                error.contains("line 2") && !error.contains("s3cr"),
+                "{error}"
+            );
         }
     }
 
@@ -231,7 +268,6 @@ mod tests {
             ("A: s3cret==", "is not NAME=value"),
             ("A='s3cret", "has no closing quote"),
             ("A=\"s3\"cret", "has text after"),
-            ("A=s3cret\0", "contains a NUL"),
             ("SNAKEPIT_POOL=s3cret", "sets SNAKEPIT_POOL"),
             ("SNAKEPIT_RELEASE=s3cret", "sets SNAKEPIT_RELEASE"),
         ] {

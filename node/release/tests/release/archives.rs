@@ -176,6 +176,20 @@ fn urls_with_credentials_are_rejected() {
     }
 }
 
+#[test]
+fn secrets_are_found_in_files_from_powershell() {
+    let project = Project::new();
+    let key = format!("-----BEGIN PRIVATE KEY-----\n{}", "A".repeat(64));
+    project.write("key.txt", from_powershell(&key));
+    assert_eq!(list(&project.dir).unwrap().left_out[0].0, "key.txt");
+    let index = from_powershell("-i https://ann:s3cret@a.invalid\n");
+    project.write("requirements.txt", &index);
+    assert_fails(list(&project.dir), "line 1: a URL contains credentials");
+    // `>>` appends UTF-16 even to a file in UTF-8.
+    project.write("requirements.txt", [b"a==1\n", &index[2..]].concat());
+    assert_fails(list(&project.dir), "line 2 contains a NUL byte");
+}
+
 #[tokio::test]
 async fn an_unpacked_release_gives_the_same_bundle() {
     let project = Project::new();

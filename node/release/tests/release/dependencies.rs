@@ -317,6 +317,28 @@ async fn dependencies_outside_the_project_are_noticed() {
 }
 
 #[tokio::test]
+async fn lists_and_locks_from_powershell_are_read_and_packed_unchanged() {
+    let Some(mirror) = mirror() else { return };
+    let project = Project::new();
+    wheel(&mirror, "a 1");
+    wheel(&mirror, "a 2");
+    let frozen = from_powershell("a==1\n");
+    project.write("requirements.txt", &frozen);
+    let bundle = project.pack(None).await.unwrap();
+    assert_eq!(pins(&bundle), "a==1");
+    let copy = project.root.path().join("copy");
+    unpack(&bundle.bytes, &copy, "", false).unwrap();
+    assert_eq!(fs::read(copy.join("requirements.txt")).unwrap(), frozen);
+
+    // The lock covers a list with hashes, as `uv export` writes it.
+    let exported = "a==3 \\\n    --hash=sha256:00\n";
+    project.write("requirements.txt", from_powershell(exported));
+    let pylock = "lock-version = '1.0'\n[[packages]]\nname = 'a'\nversion = '3'\n";
+    project.write("pylock.toml", from_powershell(pylock));
+    assert_eq!(pins(&project.pack(None).await.unwrap()), "a==3");
+}
+
+#[tokio::test]
 async fn a_pin_is_replaced_only_if_it_breaks_the_runtime() {
     let Some(mirror) = mirror() else { return };
     let project = Project::new();

@@ -49,6 +49,8 @@ async fn another_python_version_is_rejected() {
     project.pack(None).await.unwrap();
     project.write("pyproject.toml", "project.requires-python = '>=3.12'");
     assert_fails(project.pack(None).await, "the node has Python 3.11");
+    project.write("pyproject.toml", "project.requires-python = '=>3.12'");
+    assert_fails(project.pack(None).await, "not a valid version specifier");
 }
 
 #[tokio::test]

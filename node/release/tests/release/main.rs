@@ -47,6 +47,12 @@ fn assert_fails<T>(outcome: Result<T>, expected: &str) {
     assert!(!error.contains("s3cret"), "{error}");
 }
 
+/// A text as `>` saves it in Windows PowerShell.
+fn from_powershell(text: &str) -> Vec<u8> {
+    let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
 fn output(command: &mut Command) -> String {
     let output = command.output().unwrap();
     let [text, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());

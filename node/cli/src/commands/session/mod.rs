@@ -13,13 +13,13 @@ use snakepit_client::{
 };
 use snakepit_machine::SEALED_PREFIX;
 use snakepit_report::file;
-use snakepit_report::format::{human_ms, without_byte_order_mark};
+use snakepit_report::format::human_ms;
 
 use crate::input::{MomentArg, duration, files, millis, pair};
 use crate::output::{Cell, Column, lines};
 use crate::shared::bulk::{self, AffectedJobs, DELETIONS_MAX, Targets};
 use crate::shared::missing_session;
-use crate::{Context, Result, failed, note};
+use crate::{Context, Result, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -166,9 +166,6 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             force,
         } => {
             let client = context.client()?;
-            if idle.is_some() {
-                check_knows_idle(&client).await?;
-            }
             let fetch = async |pattern: &str, size, token: &str| {
                 let query = SessionQuery {
                     pattern: pattern.to_owned(),
@@ -232,19 +229,6 @@ async fn list(context: &Context, args: List) -> Result {
     list.finish()
 }
 
-/// Nodes of earlier releases, which report no limits, list a session with a long TTL as idle although it is being written.
-async fn check_knows_idle(client: &Client) -> Result {
-    let nodes = snakepit_admin::status::fetch(client, &[], false).await;
-    let mut statuses = nodes.iter().map(|node| node.status.as_ref());
-    if statuses.all(|status| status.is_some_and(|status| !status.limits.is_empty())) {
-        return Ok(());
-    }
-    Err(
-        failed!("a node is down or cannot tell which sessions are idle, so nothing was deleted")
-            .hint("start and upgrade all nodes first"),
-    )
-}
-
 /// A session with an open job is in use, even if nothing has been written for a long time.
 async fn without_open_jobs(client: &Client, ids: Vec<String>) -> Result<Vec<String>> {
     let reads = stream::iter(ids).map(|id| async move {
@@ -271,7 +255,7 @@ async fn remove(context: &Context, client: &Client, ids: &[String], force: bool)
     let delete = async |id: &str| {
         let jobs = match client.list_jobs(&JobQuery::open_in(id), usize::MAX).await {
             Err(error @ ClientError::Unavailable(_)) => return Err(error),
-            // The deletion reports a session that is missing or forbidden, and earlier releases have no jobs.
+            // The deletion reports a session that is missing or forbidden.
             jobs => jobs.unwrap_or_default(),
         };
         let existed = client.end_session(id, force).await?.value > 0;
@@ -323,9 +307,7 @@ async fn fork(context: &Context, id: &str, at: MomentArg, new: &str) -> Result {
 
 /// Import a session. An empty id stands for that of the exported session.
 async fn import(context: &Context, path: &Path, id: &str) -> Result {
-    let text = String::from_utf8(files::read(path)?)
-        .map_err(|_| failed!("{} is not an export: it is not UTF-8", path.display()))?;
-    let export = export_from_json(without_byte_order_mark(&text))?;
+    let export = export_from_json(&files::read_text(path)?)?;
     let client = context.client()?;
     let imported = client.import_session(id, export).await?.value;
     let sentence = format!(

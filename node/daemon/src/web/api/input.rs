@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use snakepit_json::text::Text;
 use snakepit_machine::json::DEPTH_MAX;
 use snakepit_machine::{Reason, Rejection};
+use snakepit_proto::text::to_utf8;
 
 use super::Result;
 use super::problem::Problem;
@@ -132,6 +133,7 @@ pub(super) struct Body<T>(pub(super) T);
 
 impl<T: DeserializeOwned + JsonSchema> Input for Body<T> {
     fn read(body: Bytes) -> Result<Self> {
+        let body = utf8_body(&body)?;
         let text = parse_object(&body)?;
         check_limits(text)?;
         let mut parser = serde_json::Deserializer::from_str(text.as_str());
@@ -173,6 +175,7 @@ impl Input for Object {
         if body.trim_ascii_start().starts_with(b"--") {
             return Ok(Self::Form(body));
         }
+        let body = utf8_body(&body)?;
         // Generated Java clients send `null` for an omitted body.
         let json_bytes = if *body == *b"null" { &[][..] } else { &body };
         Ok(Self::Json(match parse_object(json_bytes)?.as_str() {
@@ -190,19 +193,28 @@ impl Input for Object {
     }
 }
 
+/// Decodes a body that should be JSON.
+fn utf8_body(body: &Bytes) -> Result<Bytes> {
+    let problem = match to_utf8(body) {
+        _ if body.starts_with(b"--") => {
+            "is a multipart form; hint: send JSON; only calls, streams and submits take forms"
+        }
+        // UTF-16 without a byte order mark has a zero in its first character.
+        Ok(text) if !text.iter().take(2).any(|byte| *byte == 0) => return Ok(text),
+        _ => {
+            "is not UTF-8; hint: send JSON in UTF-8, without compression, or a tool's files in a multipart form"
+        }
+    };
+    Err(Problem::invalid(format!("the body {problem}")))
+}
+
 /// Validates a body as a JSON object; an empty body counts as `{}`. `Content-Type` is ignored, because `curl -d` sets
 /// the wrong one.
 fn parse_object(body: &[u8]) -> Result<Text<'_>> {
-    let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
     if body.trim_ascii().is_empty() {
         return Ok(Text::trusted("{}"));
     }
-    let problem = if body.starts_with(b"--") {
-        "is a multipart form; hint: send JSON; only calls, streams and submits take forms"
-            .to_owned()
-    } else if std::str::from_utf8(body).is_err() || body.iter().take(2).any(|byte| *byte == 0) {
-        "is not UTF-8; hint: send JSON in UTF-8, without compression, or a tool's files in a multipart form".to_owned()
-    } else if max_depth(body) > DEPTH_MAX {
+    let problem = if max_depth(body) > DEPTH_MAX {
         format!("is nested more than {DEPTH_MAX} levels deep; hint: flatten it")
     } else {
         match Text::parse(body) {

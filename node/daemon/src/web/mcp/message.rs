@@ -9,6 +9,7 @@ use bytes::Bytes;
 use jsonschema::JsonType;
 use serde_json::{Value as Json, json};
 use snakepit_json::text::Text;
+use snakepit_proto::text::to_utf8;
 
 use super::response::RpcError;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
@@ -80,9 +81,8 @@ pub(super) struct Meta {
 impl Messages {
     /// Parses a body. If any message in a batch is malformed, none of them runs.
     pub(super) fn parse(body: &Bytes, headers: &HeaderMap) -> Result<Self, RpcError> {
-        // Windows programs may start UTF-8 with a byte order mark.
-        let text = Text::parse(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body));
-        let text = text.map_err(RpcError::not_json)?;
+        let body = &to_utf8(body).map_err(RpcError::not_json)?;
+        let text = Text::parse(body).map_err(RpcError::not_json)?;
         if text.items().next().is_none() {
             return Ok(Self::One(Box::new(Message::read(text, body)?)));
         }

@@ -190,7 +190,7 @@ impl RpcError {
         Self::new(StatusCode::OK, -32800, "the client has cancelled the call")
     }
 
-    pub(super) fn not_json(error: serde_json::Error) -> Self {
+    pub(super) fn not_json(error: impl std::fmt::Display) -> Self {
         let message = format!("the body is not JSON: {error}");
         Self::new(StatusCode::BAD_REQUEST, -32700, message)
     }

@@ -163,7 +163,7 @@ impl Serialize for EventJson<'_> {
     }
 }
 
-/// The first release also printed the start of each call as text. Exports do not have this field, because verifiers
+/// Shows the start of each call as text too, as `log replay` does. Exports do not have this field, because verifiers
 /// accept only the defined fields.
 struct CallsWithTimes<'a>(&'a stored::CallsRecorded);
 

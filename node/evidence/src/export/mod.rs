@@ -20,7 +20,7 @@ pub use self::form::{Form, Line};
 pub(crate) use self::format::unknown_field;
 pub use self::state::write_state;
 use self::writer::ExportWriter;
-pub use self::writer::{decode_whole, write_raw};
+pub use self::writer::decode_whole;
 use crate::source::LogSource;
 
 /// Write events to a file, and a manifest that describes the file. `progress` gets the number of events that the file
@@ -84,10 +84,6 @@ pub async fn write_file(
         }
     }
     let head = source.tree_head(end).await?;
-    let format = match head.removals.is_empty() {
-        true => writer.format,
-        false => writer.format.with_removals(),
-    };
     let (mut bytes, mut sha256) = writer.finish(&head)?;
     if form == Form::Parquet {
         parquet::pack(&lines, path, with_values)?;
@@ -96,7 +92,7 @@ pub async fn write_file(
     }
 
     let mut manifest = json!({
-        "format": format.name(),
+        "format": format::NAME,
         "form": form.name(),
         "origin": head.origin,
         "first": first,

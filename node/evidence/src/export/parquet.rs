@@ -187,7 +187,7 @@ pub(super) fn write_group(
     Ok(())
 }
 
-/// Convert a table that [`pack`] or an earlier release wrote into JSON lines. They show what the table shows, even if
+/// Convert the table of an export, in any format, into JSON lines. They show what the table shows, even if
 /// that does not match the stored events: the verifier of the lines must find this.
 pub(crate) fn unpack(table: &Path, lines: &Path) -> Result {
     let foreign = |error: &dyn Display| {

@@ -49,7 +49,7 @@ pub fn write_state(entries: impl Iterator<Item = Result<(Key, Json)>>, path: &Pa
 }
 
 /// The row of a variable, and those of its items. The row of a list has no value, so that no text is there twice. The
-/// type `list` is the exception, because queries written for 0.5.0 read its value there.
+/// type `list` is the exception, because existing queries read its value there.
 fn rows(((session, name), variable): &(Key, Json)) -> impl Iterator<Item = [Field; 6]> {
     let text = |text: Option<&str>| text.map_or(Field::Null, |text| Field::Str(text.to_owned()));
     let number = |number: Option<u64>| number.map_or(Field::Null, Field::ULong);

@@ -1,22 +1,18 @@
-//! Writes export files: JSON lines, which resume after an interruption, and raw length-delimited protobuf messages.
+//! Writes the JSON lines of an export, and resumes after an interruption.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, BufWriter, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
-use futures_util::StreamExt as _;
-use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use snakepit_client::{GetCheckpointResponse, StoredEvent};
 use snakepit_machine::Event;
 use snakepit_proto::{events, hex};
-use snakepit_report::file::AtomicFile;
 use snakepit_report::{Error, Result, failed};
 use snakepit_storage::tree::{Frontier, Hash, leaf_hash};
 
 use super::form::{Form, Line};
-use super::format::ExportFormat;
-use crate::source::{Events, decode};
+use crate::source::decode;
 
 /// Decode an event that must be exported completely.
 ///
@@ -34,8 +30,6 @@ pub(crate) struct ExportWriter {
     path: PathBuf,
     form: Form,
     with_values: bool,
-    /// The oldest format whose verifiers accept all events in the file.
-    pub format: ExportFormat,
     /// Origin of the log.
     origin: String,
     out: BufWriter<File>,
@@ -77,10 +71,6 @@ impl ExportWriter {
             form,
             // A table gets its values when it is packed.
             with_values: with_values && form != Form::Parquet,
-            format: match with_values {
-                true => ExportFormat::Fifth,
-                false => ExportFormat::of(form),
-            },
             origin: origin.to_owned(),
             out: BufWriter::new(file),
             sha256: Sha256::new(),
@@ -158,7 +148,6 @@ impl ExportWriter {
         self.sha256.update(line);
         self.bytes += line.len() as u64;
         self.last = stored.position;
-        self.format = self.format.with(&stored.event);
         self.chain_hash = stored.hash.to_vec();
         self.tree.push(leaf_hash(&stored.event), |_, _| {});
     }
@@ -183,18 +172,4 @@ impl ExportWriter {
         }
         Ok((self.bytes, self.sha256.finalize().into()))
     }
-}
-
-/// Write events to a file as they are stored, and return their number.
-pub async fn write_raw(mut events: Events, path: &Path) -> Result<u64> {
-    let cannot_write = || Error::file("write", path);
-    let mut out = AtomicFile::create(path).map_err(cannot_write())?;
-    let mut count = 0_u64;
-    while let Some(stored) = events.next().await {
-        let bytes = stored?.encode_length_delimited_to_vec();
-        out.write_all(&bytes).map_err(cannot_write())?;
-        count += 1;
-    }
-    out.finish().map_err(cannot_write())?;
-    Ok(count)
 }

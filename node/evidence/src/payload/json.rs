@@ -10,7 +10,7 @@ use snakepit_proto::{events, hex, values};
 use super::values::{Decoder, Values, add_field, displayed_value, exported_value, has_values};
 
 /// Messages that have got more fields since their first release, and the number of the first such field. These fields appear
-/// only if the bytes have them, so that old events keep their JSON, and the verifiers of all releases accept it.
+/// only if the bytes have them, so that old events keep the JSON that signed exports have.
 const ADDED_FIELDS: [(&str, u32); 9] = [
     ("ClusterRestored", 4),
     ("ListChanged", 11),
@@ -45,7 +45,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// By the rules of exports and receipts. Verifiers before 0.6.0 reject the field `values`.
+    /// By the rules of exports and receipts.
     pub fn exported(payload: &'a Payload, with_values: bool) -> Self {
         let decoder: Decoder = exported_value;
         Self {

@@ -8,7 +8,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use snakepit_client::EventQuery;
-use snakepit_evidence::export::{Form, Line, decode_whole, write_file, write_raw};
+use snakepit_evidence::export::{Form, Line, decode_whole, write_file};
 use snakepit_evidence::source::LogSource;
 use snakepit_evidence::{filter, receipt};
 use snakepit_report::format::counted;
@@ -29,21 +29,17 @@ pub(crate) struct Args {
     selection: EventOptions,
     /// Write the events to FILE, and a manifest for `python -m snakepit.verify` to FILE.manifest.json. An interrupted
     /// export resumes where it stopped. With --session, write a self-contained receipt instead
-    #[arg(long, value_name = "FILE", conflicts_with = "raw")]
+    #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// Export format. Parquet needs --out
     #[arg(long, default_value = "jsonl", value_parser = PossibleValuesParser::new(Form::ALL.map(Form::name)).map(|name| Form::from_name(&name).unwrap_or_default()))]
     form: Form,
-    /// Add decoded arguments and results to a file with a manifest, which then needs a verifier of 0.6.0 or later.
-    /// Receipts and standard output always have them
+    /// Add decoded arguments and results to a file with a manifest. Receipts and standard output always have them
     #[arg(long)]
     values: bool,
     /// Prove that the receipt's log extends this earlier checkpoint, which its reader has; may be repeated
     #[arg(long, value_name = "FILE", requires_all = ["session", "out"])]
     checkpoint: Vec<PathBuf>,
-    /// Write the stored events to FILE, as delimited protobuf messages `snakepit.cluster.v1.StoredEvent`
-    #[arg(long, hide = true, value_name = "FILE")]
-    raw: Option<PathBuf>,
 }
 
 pub(super) async fn run(context: &Context, args: Args) -> Result {
@@ -55,11 +51,6 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn write(context: &Context, source: &LogSource, query: EventQuery, args: Args) -> Result {
-    if let Some(path) = &args.raw {
-        let count = write_raw(source.events(query)?, path).await?;
-        note!("{count} events were written to {}", path.display());
-        return Ok(());
-    }
     let form = args.form;
     if let Some(path) = args.out.filter(|path| !files::is_standard(path)) {
         return match query.session.is_empty() {

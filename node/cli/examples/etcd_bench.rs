@@ -228,7 +228,6 @@ async fn measure(flags: &Flags) -> Result<Json, AnyError> {
                 *count,
                 value_bytes,
                 connections.count(),
-                1,
                 tally,
             ));
         }

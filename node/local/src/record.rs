@@ -36,8 +36,8 @@ pub struct Record {
     format: u32,
     /// The id of the cluster.
     pub cluster_id: String,
-    /// Whether the nodes have formed a cluster. If not, `snakepit cluster up` begins one. The first release did not
-    /// record this, because its nodes formed a cluster by themselves.
+    /// Whether the nodes have formed a cluster. If not, `snakepit cluster up` begins one. A cluster.json without
+    /// this field is of nodes that formed a cluster by themselves.
     #[serde(default = "yes")]
     pub begun: bool,
     /// Whether the first node has the data of another cluster. Then the other nodes join it, instead of forming a new
@@ -46,7 +46,7 @@ pub struct Record {
     pub restored: bool,
     /// The port for clients of the first node.
     pub base_port: u16,
-    /// The folder in which the cluster was created. Earlier releases did not record it.
+    /// The folder in which the cluster was created. Old cluster.json files lack it.
     #[serde(default)]
     pub folder: Option<PathBuf>,
     /// `None` if the nodes start no workers.
@@ -94,9 +94,9 @@ pub struct PoolSpec {
 pub struct RaftSpec {
     /// The timeouts of elections follow from it.
     pub heartbeat_interval_ms: Option<u64>,
-    /// Number of log entries between two snapshots.
+    /// Number of log entries between two snapshots. Only old cluster.json files set it.
     pub snapshot_entries: Option<u64>,
-    /// Number of log entries that stay after a snapshot.
+    /// Number of log entries that stay after a snapshot. Only old cluster.json files set it.
     pub log_entries_kept: Option<u64>,
 }
 

@@ -6,9 +6,7 @@ use std::path::PathBuf;
 use snakepit_backup::restore::RestorePlan;
 use snakepit_client::Client;
 use snakepit_local::spawn::{self, Started, Unready};
-use snakepit_local::{
-    BASE_PORT, Layout, NODES, PoolSpec, RaftSpec, Record, check_ports, lock, settings,
-};
+use snakepit_local::{BASE_PORT, Layout, NODES, PoolSpec, Record, check_ports, lock, settings};
 use snakepit_proto::transport::NodeKeys;
 use snakepit_report::format::counted;
 use snakepit_report::{Error, Notes, Result, failed, tell};
@@ -25,8 +23,8 @@ pub struct ClusterOptions {
     pub base_port: Option<u16>,
     /// The host at which other machines reach this one.
     pub address: Option<String>,
-    /// Raft settings.
-    pub raft: RaftSpec,
+    /// The leader's heartbeat interval.
+    pub heartbeat_interval_ms: Option<u64>,
     /// A backup or a stopped cluster, and what to restore of it.
     pub from: Option<(PathBuf, RestorePlan)>,
     /// Whether an option configures the workers.
@@ -94,12 +92,9 @@ impl Members<'_> {
         if existing.is_none() || options.changes_pool {
             record.pool = pool(record.pool).await?;
         }
-        let (new, old) = (options.raft, record.raft);
-        record.raft = RaftSpec {
-            heartbeat_interval_ms: new.heartbeat_interval_ms.or(old.heartbeat_interval_ms),
-            snapshot_entries: new.snapshot_entries.or(old.snapshot_entries),
-            log_entries_kept: new.log_entries_kept.or(old.log_entries_kept),
-        };
+        if options.heartbeat_interval_ms.is_some() {
+            record.raft.heartbeat_interval_ms = options.heartbeat_interval_ms;
+        }
         let hint = match existing {
             Some(_) => "stop the program that uses this port",
             None => {

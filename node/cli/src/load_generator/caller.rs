@@ -79,16 +79,6 @@ impl RepeatedCall {
         }
     }
 
-    /// The same caller with another request.
-    #[must_use]
-    pub fn with_message(&self, message: &impl Message) -> Self {
-        let body = message.encode_to_vec().into();
-        Self {
-            body,
-            ..self.clone()
-        }
-    }
-
     /// Send the request once. An error is one word, the name of the gRPC code.
     pub async fn call<A: Message + Default + 'static>(&mut self) -> Result<A, String> {
         let mut request = Request::new(self.body.clone());

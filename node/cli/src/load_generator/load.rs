@@ -66,7 +66,7 @@ impl Default for Tally {
 
 impl Tally {
     /// Count a failed operation.
-    pub fn fail(&mut self, kind: &str) {
+    fn fail(&mut self, kind: &str) {
         *self.errors.entry(kind.to_owned()).or_default() += 1;
     }
 }
@@ -149,9 +149,9 @@ pub struct Row {
     pub operations: u64,
     /// The same per second.
     pub operations_per_s: f64,
-    /// Number of variables or versions that one operation reads or writes.
+    /// Number of values that one operation reads or writes: always 1. Fields of JSON output are never removed.
     pub items: usize,
-    /// Number of them per second.
+    /// Equal to `operations_per_s`.
     pub items_per_s: f64,
     /// Number of failed operations by kind of error.
     pub errors: BTreeMap<String, u64>,
@@ -166,7 +166,6 @@ impl Row {
         clients: usize,
         value_bytes: usize,
         connections: usize,
-        items: usize,
         tally: Tally,
     ) -> Self {
         let latency = &tally.latency_ns;
@@ -192,8 +191,8 @@ impl Row {
             elapsed_s,
             operations: tally.operations,
             operations_per_s,
-            items,
-            items_per_s: operations_per_s * items as f64,
+            items: 1,
+            items_per_s: operations_per_s,
             latency_us: latency_ns.map(|(name, ns)| (name, ns / 1_000.0)).into(),
             errors: tally.errors,
         }

@@ -8,15 +8,11 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
 use super::workload::Workload;
-use super::{Args, Op, workload};
+use super::{Args, Op};
 use crate::load_generator::{Operation, RepeatedCall};
 
 const SET: &str = "/snakepit.bridge.BridgeService/SetVariable";
 const GET: &str = "/snakepit.bridge.BridgeService/GetVariable";
-const SET_MANY: &str = "/snakepit.bridge.BridgeService/SetVariables";
-const GET_MANY: &str = "/snakepit.bridge.BridgeService/GetVariables";
-const LIST: &str = "/snakepit.bridge.BridgeService/ListVariables";
-const HISTORY: &str = "/snakepit.bridge.BridgeService/GetVariableHistory";
 const CALL: &str = "/snakepit.bridge.BridgeService/ExecuteTool";
 
 /// A unique request id, as a metadata value.
@@ -30,10 +26,6 @@ pub(super) fn request_id() -> MetadataValue<Ascii> {
 pub(super) struct BenchClient {
     op: Op,
     caller: RepeatedCall,
-    /// Number of variables or versions that a response must have.
-    items: usize,
-    /// The session of `list`.
-    listed: String,
 }
 
 impl BenchClient {
@@ -42,8 +34,8 @@ impl BenchClient {
         let (session_id, variable_identifier) = workload.client_variable(number);
         let value = any_from_json(&workload.value.clone().into(), Some("string")).0;
         let mut caller = match op {
-            // `failover` measures with `set`. `watch` has no such clients.
-            Op::Set | Op::Failover | Op::Watch => {
+            // `failover` measures with `set`.
+            Op::Set | Op::Failover => {
                 let message = bridge::SetVariableRequest {
                     session_id,
                     variable_identifier,
@@ -60,34 +52,6 @@ impl BenchClient {
                 };
                 RepeatedCall::new(channel, GET, &message)
             }
-            Op::BatchSet => {
-                let names = Workload::names(op, args).into_iter();
-                let message = bridge::BatchSetVariablesRequest {
-                    session_id,
-                    updates: names.map(|name| (name, value.clone())).collect(),
-                    atomic: true,
-                    ..Default::default()
-                };
-                RepeatedCall::new(channel, SET_MANY, &message)
-            }
-            Op::BatchGet => {
-                let message = bridge::BatchGetVariablesRequest {
-                    session_id,
-                    variable_identifiers: Workload::names(op, args),
-                    ..Default::default()
-                };
-                RepeatedCall::new(channel, GET_MANY, &message)
-            }
-            Op::List => RepeatedCall::new(channel, LIST, &bridge::ListVariablesRequest::default()),
-            Op::History => {
-                let message = bridge::GetVariableHistoryRequest {
-                    session_id: workload.client_variable(0).0,
-                    variable_identifier: workload::HISTORY.to_owned(),
-                    limit: op.items(args) as i32,
-                    ..Default::default()
-                };
-                RepeatedCall::new(channel, HISTORY, &message)
-            }
             Op::Call => {
                 let message = bridge::ExecuteToolRequest {
                     tool_name: args.tool.clone(),
@@ -97,18 +61,12 @@ impl BenchClient {
                 RepeatedCall::new(channel, CALL, &message)
             }
         };
-        if matches!(op, Op::Get | Op::BatchGet | Op::List | Op::History) {
+        if op == Op::Get {
             let level = Consistency::from(args.consistency).name();
             let level = MetadataValue::from_static(level);
             caller.metadata.insert(headers::CONSISTENCY, level);
         }
-        let (items, listed) = (op.items(args), workload.listed());
-        Self {
-            op,
-            caller,
-            items,
-            listed,
-        }
+        Self { op, caller }
     }
 
     /// The same client, with the token of this access.
@@ -123,46 +81,12 @@ impl BenchClient {
         let response: bridge::SetVariableResponse = self.caller.call().await?;
         check(response.success, "refused")
     }
-
-    /// Read all pages of the variables.
-    async fn list(&self) -> Result<(), String> {
-        let mut request = bridge::ListVariablesRequest {
-            session_id: self.listed.clone(),
-            ..Default::default()
-        };
-        let mut found = 0;
-        loop {
-            let page: bridge::ListVariablesResponse =
-                self.caller.with_message(&request).call().await?;
-            found += page.variables.len();
-            if page.next_page_token.is_empty() {
-                return check(found == self.items, "incomplete");
-            }
-            request.page_token = page.next_page_token;
-        }
-    }
 }
 
 impl Operation for BenchClient {
     async fn run(&mut self) -> Result<(), String> {
         match self.op {
-            Op::Set | Op::Failover | Op::Watch => self.set(request_id()).await,
-            Op::BatchSet => {
-                self.caller
-                    .metadata
-                    .insert(headers::REQUEST_ID, request_id());
-                let response: bridge::BatchSetVariablesResponse = self.caller.call().await?;
-                check(response.success, "refused")
-            }
-            Op::BatchGet => {
-                let response: bridge::BatchGetVariablesResponse = self.caller.call().await?;
-                check(response.variables.len() == self.items, "incomplete")
-            }
-            Op::List => self.list().await,
-            Op::History => {
-                let response: bridge::GetVariableHistoryResponse = self.caller.call().await?;
-                check(response.entries.len() == self.items, "incomplete")
-            }
+            Op::Set | Op::Failover => self.set(request_id()).await,
             Op::Get => {
                 let response: bridge::GetVariableResponse = self.caller.call().await?;
                 check(response.variable.is_some(), "not_found")

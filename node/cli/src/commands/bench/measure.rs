@@ -5,7 +5,7 @@ use snakepit_client::Client;
 
 use super::client::BenchClient;
 use super::workload::Workload;
-use super::{Args, Op, Target, watch};
+use super::{Args, Target};
 use crate::input::signals::{stop_requested, stop_signals};
 use crate::load_generator::{Connections, Row, Timing, run_load};
 use crate::output::{Cell, Column, Tone};
@@ -58,11 +58,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     let connection_count = args.connections.map(|count| count as usize);
     let mut rows = Vec::new();
     'all: for op in &args.op {
-        let counts = match op {
-            Op::Watch => std::slice::from_ref(&args.watchers),
-            _ => &args.clients,
-        };
-        for count in counts {
+        for count in &args.clients {
             let count = *count as usize;
             let security = access.security();
             let connections = Connections::new(&addresses, count, connection_count, security);
@@ -72,16 +68,16 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
                 BenchClient::new(*op, channel, &workload, number, args).with_access(access)
             });
             let stopped = stop_requested(stop.clone(), 1);
-            let tally = match op {
-                Op::Watch => {
-                    watch::run(&client, &connections, &workload, (args, timing), stopped).await?
-                }
-                _ => run_load(clients.collect(), timing, stopped).await,
-            };
+            let tally = run_load(clients.collect(), timing, stopped).await;
             let name = op.to_possible_value().unwrap_or_default();
             let bytes = workload.value.len();
-            let (links, items) = (connections.count(), op.items(args));
-            rows.push(Row::new(name.get_name(), count, bytes, links, items, tally));
+            rows.push(Row::new(
+                name.get_name(),
+                count,
+                bytes,
+                connections.count(),
+                tally,
+            ));
             if *stop.borrow() > 0 {
                 note!("stopped; the results are incomplete");
                 break 'all;

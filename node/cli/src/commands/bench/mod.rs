@@ -3,7 +3,6 @@
 mod client;
 mod failover;
 mod measure;
-mod watch;
 mod workload;
 
 use std::path::PathBuf;
@@ -61,15 +60,6 @@ pub(crate) struct Args {
     /// Tool for `call`; it must take a single parameter named `value`
     #[arg(long, default_value = "echo", value_name = "TOOL")]
     tool: String,
-    /// Number of variables for `batch-set` and `batch-get`
-    #[arg(long, hide = true, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000), value_name = "N")]
-    batch: u32,
-    /// Number of watchers for `watch`
-    #[arg(long, hide = true, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000), value_name = "N")]
-    watchers: u32,
-    /// Writes per second for `watch`
-    #[arg(long, hide = true, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1_000), value_name = "N")]
-    rate: u32,
     /// Keep the sessions that the benchmark creates
     #[arg(long)]
     keep: bool,
@@ -104,33 +94,6 @@ enum Op {
     Call,
     /// Kill the leader of a local cluster and wait for the next write
     Failover,
-    /// Set several variables in one request
-    #[value(hide = true)]
-    BatchSet,
-    /// Read several variables in one request
-    #[value(hide = true)]
-    BatchGet,
-    /// List a session with 5,000 variables
-    #[value(hide = true)]
-    List,
-    /// Read the last 100 versions of a variable
-    #[value(hide = true)]
-    History,
-    /// Fan out one client's writes to many watchers
-    #[value(hide = true)]
-    Watch,
-}
-
-impl Op {
-    /// Number of variables or versions that the operation reads or writes.
-    fn items(self, args: &Args) -> usize {
-        match self {
-            Self::BatchSet | Self::BatchGet => args.batch as usize,
-            Self::List => 5_000,
-            Self::History => 100,
-            Self::Set | Self::Get | Self::Call | Self::Failover | Self::Watch => 1,
-        }
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

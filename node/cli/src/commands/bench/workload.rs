@@ -7,9 +7,9 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rand::RngExt as _;
 use rand::distr::Alphanumeric;
 use serde_json::Value as Json;
-use snakepit_client::{Client, ClientError, Commit, Registration};
+use snakepit_client::{Client, ClientError, Registration};
 
-use super::{Args, Op};
+use super::Args;
 use crate::{Result, note};
 
 /// Time to live of the sessions, in case the benchmark cannot delete them.
@@ -17,10 +17,6 @@ const TTL: Duration = Duration::from_secs(600);
 const CLIENTS_PER_SESSION: usize = 8;
 /// Maximum number of concurrent requests.
 const REQUESTS_MAX: usize = 16;
-/// Approximate size of a request that creates many variables, in bytes.
-const COMMIT_BYTES: usize = 256 << 10;
-/// The variable of `history`, in the first session.
-pub(super) const HISTORY: &str = "history";
 
 /// The sessions and variables of one benchmark run.
 #[derive(Debug)]
@@ -30,8 +26,6 @@ pub(super) struct Workload {
     /// Value of all variables.
     pub value: String,
     clients: usize,
-    /// Whether there is a session for `list`.
-    has_list: bool,
     /// Number of sessions, if the user has set it. Then the clients use the sessions in turn.
     sessions: Option<usize>,
 }
@@ -45,10 +39,9 @@ impl Workload {
             run_id: uuid::Uuid::now_v7().simple().to_string(),
             value: letters.take(args.value_bytes as usize).collect(),
             clients,
-            has_list: args.op.contains(&Op::List),
             sessions: args.sessions.map(|count| count as usize),
         };
-        if let Err(error) = workload.fill(client, args).await {
+        if let Err(error) = workload.fill(client).await {
             workload.delete(client).await;
             return Err(error.into());
         }
@@ -64,78 +57,11 @@ impl Workload {
         (self.session(session), format!("v{client}"))
     }
 
-    /// The variables of a batch, which each session has, or those of `list`.
-    pub fn names(op: Op, args: &Args) -> Vec<String> {
-        let prefix = if op == Op::List { "l" } else { "b" };
-        (0..op.items(args))
-            .map(|number| format!("{prefix}{number}"))
-            .collect()
-    }
-
-    /// The session of `list`.
-    pub fn listed(&self) -> String {
-        format!("bench-{}-list", self.run_id)
-    }
-
-    /// Create a variable for watchers, and return its session and its name.
-    pub async fn create_watched(&self, client: &Client) -> Result<(String, String), ClientError> {
-        let names = [format!("watched_{}", uuid::Uuid::now_v7().simple())];
-        self.set_all(client, &self.session(0), &names).await?;
-        let [name] = names;
-        Ok((self.session(0), name))
-    }
-
-    async fn set_all(
-        &self,
-        client: &Client,
-        session: &str,
-        names: &[String],
-    ) -> Result<(), ClientError> {
-        let value = Json::String(self.value.clone());
-        // A variable also has a name, an id and times.
-        for names in names.chunks(COMMIT_BYTES.div_ceil(self.value.len() + 512)) {
-            let commit = names
-                .iter()
-                .fold(Commit::default(), |commit, name| commit.set(name, &value));
-            client.commit(session, commit).await?;
-        }
-        Ok(())
-    }
-
-    /// Create what an operation needs besides the variable of each client.
-    async fn prepare(&self, client: &Client, op: Op, args: &Args) -> Result<(), ClientError> {
-        match op {
-            Op::BatchSet | Op::BatchGet => {
-                for session in self.session_ids() {
-                    self.set_all(client, &session, &Self::names(op, args))
-                        .await?;
-                }
-            }
-            Op::List => {
-                let session = self.listed();
-                client
-                    .create_session(&session, Some(TTL), BTreeMap::new())
-                    .await?;
-                self.set_all(client, &session, &Self::names(op, args))
-                    .await?;
-            }
-            Op::History => {
-                for _ in 0..op.items(args) {
-                    self.set_all(client, &self.session(0), &[HISTORY.to_owned()])
-                        .await?;
-                }
-            }
-            Op::Set | Op::Get | Op::Call | Op::Failover | Op::Watch => {}
-        }
-        Ok(())
-    }
-
     /// Delete all sessions. Those that cannot be deleted expire.
     pub async fn delete(&self, client: &Client) {
         let deletions = self
             .session_ids()
-            .chain(self.has_list.then(|| self.listed()));
-        let deletions = deletions.map(async |id| client.delete_session(&id).await.err());
+            .map(async |id| client.delete_session(&id).await.err());
         let errors = stream::iter(deletions).buffer_unordered(REQUESTS_MAX);
         let errors: Vec<_> = errors.filter_map(std::future::ready).collect().await;
         if let Some(error) = errors.first() {
@@ -146,7 +72,7 @@ impl Workload {
         }
     }
 
-    async fn fill(&self, client: &Client, args: &Args) -> Result<(), ClientError> {
+    async fn fill(&self, client: &Client) -> Result<(), ClientError> {
         let sessions = self.session_ids().map(|id| async move {
             let created = client.create_session(&id, Some(TTL), BTreeMap::new()).await;
             created.map(drop)
@@ -165,11 +91,7 @@ impl Workload {
             registered.map(drop)
         });
         let variables = stream::iter(variables).buffer_unordered(REQUESTS_MAX);
-        variables.try_collect::<()>().await?;
-        for op in &args.op {
-            self.prepare(client, *op, args).await?;
-        }
-        Ok(())
+        variables.try_collect().await
     }
 
     fn session_ids(&self) -> impl Iterator<Item = String> {

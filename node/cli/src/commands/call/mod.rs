@@ -57,9 +57,6 @@ pub(crate) struct Args {
     /// Print the worker, the duration and the tool's output to standard error; for a stream, only the number of chunks
     #[arg(short, long)]
     verbose: bool,
-    /// Print only the tool's output to standard error
-    #[arg(long, hide = true)]
-    output_of_tool: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -84,7 +81,6 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         return replay::run(context, replay).await;
     }
     let (is_verbose, asks_for_stream, limit) = (args.verbose, args.stream, args.deadline);
-    let shows_output = is_verbose || args.output_of_tool;
     let client = context.client()?;
     let limited = match args.deadline {
         Some(deadline) => client.clone().with_timeout(deadline),
@@ -114,10 +110,8 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         return stream::run(context, request, is_verbose).await;
     }
     let answer = client.call_tool(request).await.map_err(failure)?.value;
-    if shows_output {
-        print_output(&answer);
-    }
     if is_verbose {
+        print_output(&answer);
         print_details(&answer);
     }
     let call_id = answer.call_id.clone();

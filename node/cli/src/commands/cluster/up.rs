@@ -9,7 +9,7 @@ use snakepit_admin::pools::PoolStatus;
 use snakepit_admin::{Connect as _, status};
 use snakepit_backup::restore::RestorePlan;
 use snakepit_client::Client;
-use snakepit_local::{Layout, RaftSpec, Record, settings};
+use snakepit_local::{Layout, Record, settings};
 use snakepit_storage::restore::Purpose;
 use tokio::sync::watch;
 
@@ -45,12 +45,6 @@ pub(crate) struct Args {
     /// Leader heartbeat interval in milliseconds; a new leader is elected after 12 to 16 missed heartbeats
     #[arg(long, value_parser = clap::value_parser!(u64).range(10..=60_000), value_name = "MS")]
     heartbeat_ms: Option<u64>,
-    /// Number of Raft log entries between snapshots (raft.snapshot_entries)
-    #[arg(long, hide = true, value_name = "N")]
-    snapshot_entries: Option<u64>,
-    /// Number of Raft log entries to keep after a snapshot (raft.log_entries_kept)
-    #[arg(long, hide = true, value_name = "N")]
-    log_entries_kept: Option<u64>,
     /// Create the cluster from a backup (a directory or an s3:// URL) or a stopped cluster; the source is not modified
     #[arg(long, value_name = "SOURCE")]
     from: Option<PathBuf>,
@@ -88,11 +82,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         nodes: args.nodes,
         base_port: args.base_port,
         address: args.address,
-        raft: RaftSpec {
-            heartbeat_interval_ms: args.heartbeat_ms,
-            snapshot_entries: args.snapshot_entries,
-            log_entries_kept: args.log_entries_kept,
-        },
+        heartbeat_interval_ms: args.heartbeat_ms,
         from: args.from.map(|source| (source, plan)),
         changes_pool: args.pool.is_given(),
         is_default_dir: args.cluster.is_default(),

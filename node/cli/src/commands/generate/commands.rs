@@ -1,4 +1,4 @@
-//! `snakepit gen commands`: lists everything that a command line can contain. A test compares it with earlier releases.
+//! `snakepit gen commands`: lists everything that a command line can contain, for the interface snapshot.
 
 use clap::{Arg, Command, CommandFactory as _};
 

@@ -50,12 +50,6 @@ pub(crate) enum Verb {
     Blame {
         /// Session id
         session: String,
-        /// Show all writes to this variable, like `var blame`
-        #[arg(long, hide = true, value_name = "NAME")]
-        variable: Option<String>,
-        /// Only this version of the variable
-        #[arg(long, hide = true, value_name = "N", requires = "variable")]
-        at_version: Option<u64>,
         #[command(flatten)]
         options: BlameOptions,
     },
@@ -90,12 +84,9 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Tail(args) => events::tail(context, args).await,
         Verb::State { at, scope, table } => state::state(context, &scope, at, &table).await,
         Verb::Diff { from, to, scope } => state::diff(context, &scope, from, to).await,
-        Verb::Blame {
-            session,
-            variable,
-            at_version,
-            options,
-        } => blame::blame(context, &session, variable.as_deref(), at_version, &options).await,
+        Verb::Blame { session, options } => {
+            blame::blame(context, &session, None, None, &options).await
+        }
         Verb::Checkpoint(args) => tree::checkpoint(context, &args).await,
         Verb::Prove(args) => tree::prove(context, &args).await,
         Verb::Archive { through } => archive::archive(context, through).await,

@@ -38,21 +38,6 @@ pub(crate) struct Args {
     /// Python interpreter: a path on the nodes, or a name in their PATH
     #[arg(long, value_name = "PYTHON")]
     python: Option<String>,
-    /// Number of concurrent calls per worker (slots)
-    #[arg(long, hide = true, value_name = "N")]
-    slots: Option<u32>,
-    /// How a worker runs concurrent calls (concurrency)
-    #[arg(long, hide = true, value_name = "MODE")]
-    concurrency: Option<String>,
-    /// Virtual environment on the nodes (venv)
-    #[arg(long, hide = true, value_name = "DIR")]
-    venv: Option<String>,
-    /// Working directory on the nodes (cwd)
-    #[arg(long, hide = true, value_name = "DIR")]
-    cwd: Option<String>,
-    /// Run workers only on nodes with this label (placement); may be repeated
-    #[arg(long, hide = true, value_parser = pair, value_name = "LABEL=VALUE")]
-    place: Vec<(String, String)>,
     /// Any other pool setting, in TOML syntax (see docs/reference/settings.md); may be repeated
     #[arg(long, value_parser = assignment, value_name = "KEY=VALUE")]
     set: Vec<Assignment>,
@@ -130,20 +115,12 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
 
 /// The settings that were given. Nodes use their defaults for the others.
 fn definition(args: Args) -> Result<Map<String, Json>> {
-    let table = |pairs: Vec<(String, String)>| match pairs.is_empty() {
-        true => Json::Null,
-        false => json!(pairs.into_iter().collect::<BTreeMap<_, _>>()),
-    };
+    let env = BTreeMap::from_iter(args.env);
     let settings = [
         ("adapter", json!(args.adapter)),
         ("size", json!(args.size)),
         ("python", json!(args.python)),
-        ("slots", json!(args.slots)),
-        ("concurrency", json!(args.concurrency)),
-        ("venv", json!(args.venv)),
-        ("cwd", json!(args.cwd)),
-        ("env", table(args.env)),
-        ("placement", table(args.place)),
+        ("env", json!((!env.is_empty()).then_some(env))),
     ];
     let settings = settings.into_iter().filter(|(_, value)| !value.is_null());
     let mut settings = settings
@@ -205,13 +182,6 @@ mod tests {
             "adapter": "a.b", "size": 8, "env": {"A": "1", "B": "2"}, "journal": "full",
         });
         assert_eq!(settings.unwrap(), expected);
-        let old =
-            "add x --adapter a --slots 4 --concurrency thread --venv v --cwd /c --place gpu=yes";
-        let expected = json!({
-            "adapter": "a", "slots": 4, "concurrency": "thread", "venv": "v", "cwd": "/c",
-            "placement": {"gpu": "yes"},
-        });
-        assert_eq!(parse(old).unwrap(), expected);
         assert_eq!(
             parse("add x --set adapter=a.b").unwrap(),
             json!({"adapter": "a.b"})

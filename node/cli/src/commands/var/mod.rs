@@ -22,13 +22,7 @@ pub(crate) enum Verb {
     /// Append items to a list; a missing variable counts as an empty list
     Append(write::Append),
     /// Print a variable's value as JSON
-    Get {
-        #[command(flatten)]
-        variable: Named,
-        /// Print all details, like `var show`
-        #[arg(long, hide = true)]
-        all: bool,
-    },
+    Get(Named),
     /// Show a variable's details
     Show(Named),
     /// List variables
@@ -208,12 +202,8 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Set(args) => write::set(context, args).await,
         Verb::Add(args) => write::add(context, &args).await,
         Verb::Append(args) => write::append(context, &args).await,
-        Verb::Get {
-            variable,
-            all: true,
-        }
-        | Verb::Show(variable) => context.record(COLUMNS, &get(context, &variable).await?),
-        Verb::Get { variable, .. } => {
+        Verb::Show(variable) => context.record(COLUMNS, &get(context, &variable).await?),
+        Verb::Get(variable) => {
             let variable = get(context, &variable).await?;
             context.done(&variable.value.to_string(), &object(COLUMNS, &variable))
         }

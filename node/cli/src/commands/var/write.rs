@@ -37,7 +37,7 @@ pub(crate) struct Set {
     #[command(flatten)]
     new: NewValue,
     /// Fail if the current version is not VERSION
-    #[arg(long, alias = "expect", value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
     if_version: Option<u64>,
     /// Fail if the variable already exists
     #[arg(long = "new", conflicts_with_all = ["type_name", "meta", "if_version"])]

@@ -90,7 +90,7 @@ pub fn low_disks(nodes: &[NodeStatus]) -> Vec<Warning> {
     low.map(warning).collect()
 }
 
-/// What the node with the least free space stores. `None` if no node reports it, as in earlier releases.
+/// What the node with the least free space stores. `None` if no node has measured it yet.
 pub fn fullest_disk(nodes: &[NodeStatus]) -> Option<String> {
     let measured = statuses(nodes).filter(|status| !status.disk_used_bytes.is_empty());
     let fullest = measured.min_by_key(|status| (status.disk_free_bytes >> 30, status.node_id))?;

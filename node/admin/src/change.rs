@@ -127,8 +127,7 @@ async fn incomplete(
 ) -> Option<String> {
     for member in members {
         let id = member.node_id;
-        // A leader of an earlier release does not say who responds, and asks no other node.
-        if member.voter || !joining.contains(&id) || member.silent_ms.is_none() {
+        if member.voter || !joining.contains(&id) {
             continue;
         }
         match client.status_of(id).await {

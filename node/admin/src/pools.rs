@@ -289,9 +289,7 @@ impl Replacement {
         let desired = pool.desired as usize;
         let is_own = |worker: &&Worker| worker.pool == pool.name && worker.node_id == pool.node_id;
         let own = workers.iter().filter(is_own);
-        // Earlier releases report no generation.
-        let is_unknown = pool.placed && pool.generation == 0;
-        if pool.version < version || pool.pending || is_unknown || own.clone().count() < desired {
+        if pool.version < version || pool.pending || own.clone().count() < desired {
             return Self::Starting(desired.max(1));
         }
         let old = own.clone().filter(|it| it.generation < pool.generation);

@@ -1,5 +1,5 @@
-//! What is wrong with a cluster although its nodes answer: unready nodes, broken links, two histories, missing data, full
-//! disks, or paused jobs.
+//! What is wrong with a cluster although its nodes answer: unsupported releases, unready nodes, broken links, two
+//! histories, missing data, full disks, or paused jobs.
 
 use snakepit_client::{Pauses, StatusResponse};
 
@@ -12,6 +12,22 @@ pub const UNREADY_HINT: &str = "see docs/operations/operating.md#a-node-is-not-r
 /// What to do about two histories.
 pub const HISTORIES_HINT: &str =
     "stop the nodes of the abandoned cluster, and move their data directories away";
+/// What to do about nodes of an unsupported release.
+pub const UNSUPPORTED_HINT: &str =
+    "stop all nodes, upgrade them, and start them again; see docs/operations/upgrade.md";
+
+/// Names the nodes that are too old for this release's nodes and commands.
+pub fn unsupported_releases<'a>(
+    statuses: impl Iterator<Item = &'a StatusResponse>,
+) -> Option<String> {
+    let is_too_old = |status: &&StatusResponse| {
+        (0..10).any(|minor| status.version.starts_with(&format!("0.{minor}.")))
+    };
+    let describe = |it: &StatusResponse| format!("node {} has {}", it.node_id, it.version);
+    let nodes = Vec::from_iter(statuses.filter(is_too_old).map(describe)).join(", ");
+    (!nodes.is_empty())
+        .then(|| format!("this release does not work with nodes older than 0.10.0: {nodes}"))
+}
 
 fn members(nodes: &[NodeStatus]) -> impl Iterator<Item = (&NodeStatus, &StatusResponse)> {
     let statuses = nodes
@@ -42,7 +58,6 @@ pub fn broken_links(nodes: &[NodeStatus]) -> Vec<String> {
 }
 
 /// Why the latest leader has completed none of its pending writes since the `earlier` status.
-/// Followers of earlier releases stay ready meanwhile.
 pub fn stuck_writes(earlier: &[NodeStatus], nodes: &[NodeStatus]) -> Option<String> {
     let term = members(nodes).map(|(_, status)| status.term).max()?;
     let (node, leader) =
@@ -76,7 +91,7 @@ pub(crate) fn has_ready_quorum(nodes: &[NodeStatus]) -> bool {
 fn are_rivals(one: &StatusResponse, other: &StatusResponse) -> bool {
     let differ = match (&one.history, &other.history) {
         (Some(one), Some(other)) => one.ids != other.ids,
-        // One has no events yet, or runs an earlier release.
+        // One has no events yet.
         _ => one.members.iter().all(|member| {
             let mut others = other.members.iter();
             others.all(|other| other.incarnation != member.incarnation)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use snakepit_client::Client;
-use snakepit_machine::wording::{NO_BASE, split_hint};
+use snakepit_machine::wording::split_hint;
 use snakepit_proto::cluster::ArchiveStatus;
 use snakepit_report::format::{counted, human_ms};
 
@@ -65,8 +65,7 @@ pub fn warnings(nodes: &[NodeStatus]) -> Vec<Warning> {
     }
     if let Some(archive) = of_leader(nodes) {
         let (mut problem, mut hint) = split_hint(&archive.problem);
-        // Leaders of earlier releases say this only in the text.
-        if (archive.is_uploading && !problem.is_empty()) || problem.starts_with(NO_BASE) {
+        if archive.is_uploading && !problem.is_empty() {
             warn(
                 problem.to_owned(),
                 hint.take().unwrap_or("see the leader's log"),
@@ -144,6 +143,7 @@ pub(crate) async fn uncopied_keys(client: &Client, nodes: &[NodeStatus]) -> Opti
 #[cfg(test)]
 mod tests {
     use snakepit_client::StatusResponse;
+    use snakepit_machine::wording::NO_BASE;
 
     use super::*;
 
@@ -153,6 +153,7 @@ mod tests {
             let archive = ArchiveStatus {
                 position: Some(7),
                 problem: problem.into(),
+                is_uploading: problem == NO_BASE,
                 ..ArchiveStatus::default()
             };
             let status = StatusResponse {

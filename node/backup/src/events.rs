@@ -105,7 +105,7 @@ impl Remote {
         let members = source.status.members.iter();
         let origin = BackupRun {
             cluster_id: source.status.cluster_id.clone(),
-            history: Some(source.history()),
+            history: Some(source.history.clone()),
             nodes: members.map(|node| node.client_address.clone()).collect(),
             ..BackupRun::default()
         };
@@ -176,7 +176,7 @@ impl Remote {
             bytes: run.bytes,
             reread: outcome.reread,
             repaired,
-            history: source.history().id().to_owned(),
+            history: source.history.id().to_owned(),
             ..Copied::default()
         })
     }

@@ -77,7 +77,7 @@ impl KeyCopies {
         Ok(KeyStore::read_copy(&self.dir, id)?.is_some())
     }
 
-    /// `None` if an earlier release has made the copy.
+    /// `None` for a copy without a `.subject` file, which old key backups lack.
     pub(super) fn owner(&self, id: &KeyId) -> Option<KeyOwner> {
         serde_json::from_slice(&fs::read(self.path(id, "subject")).ok()?).ok()
     }

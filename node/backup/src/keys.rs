@@ -56,7 +56,7 @@ pub(super) async fn copy(
         )
         .hint("pass the settings file of one of its nodes with --config"));
     }
-    let history = source.history();
+    let history = &source.history;
     let deadline = Instant::now() + KEY_TIMEOUT;
     loop {
         let mut subjects = source.client.list_subjects().await?;
@@ -77,13 +77,13 @@ pub(super) async fn copy(
         // One subject must not keep the others from being copied or destroyed.
         let (mut missing, mut failure) = (None, None);
         for subject in &subjects {
-            match update(&copies, data_dir, subject, &history) {
+            match update(&copies, data_dir, subject, history) {
                 Ok(true) => {}
                 Ok(false) => missing = Some(&subject.name),
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
-        let strangers = erase_namesakes(&copies, &subjects, &history);
+        let strangers = erase_namesakes(&copies, &subjects, history);
         let strangers = strangers.map_err(Error::file("destroy a key in", folder))?;
         sync_if_supported(folder).map_err(Error::failed)?;
         match (failure, missing) {

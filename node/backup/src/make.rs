@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
-use snakepit_client::{Client, ClientError};
+use snakepit_client::Client;
 use snakepit_evidence::bases::RemoteBase;
 use snakepit_evidence::source::blocking;
 use snakepit_machine::wording::without_hint;
@@ -214,11 +214,7 @@ fn is_archive(folder: &Folder, source: &Original) -> bool {
 /// Copy a base of the current state if events are lost. Returns the position and the chain hash of the last of these.
 /// The error is `Unavailable` if the node can't tell whether any are lost.
 async fn copy_base(client: &Client, store: Store, notes: Notes) -> Result<Option<(u64, [u8; 32])>> {
-    let mut input = match client.read_base("").await {
-        // The node has an earlier release.
-        Err(ClientError::Other(_)) => return Ok(None),
-        parts => BufReader::new(RemoteBase::new(parts?)),
-    };
+    let mut input = BufReader::new(RemoteBase::new(client.read_base("").await?));
     let work = blocking(move || {
         let mut progress = Progress::new(notes);
         match input.fill_buf().map(<[u8]>::is_empty) {

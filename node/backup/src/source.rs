@@ -29,8 +29,7 @@ pub(crate) struct Original {
     /// The tree of all events up to this moment.
     pub end: GetCheckpointResponse,
     pub time: String,
-    /// The id of the first history of the cluster.
-    pub founding: String,
+    pub history: History,
     /// Why no majority has confirmed that these are all acknowledged writes.
     pub unconfirmed: Option<String>,
 }
@@ -69,17 +68,15 @@ impl Original {
         if end.chain_hash != status.chain_head {
             return Err(failed!("the nodes have different events").hint(SEE_STATUS));
         }
-        let history = status.history.as_ref();
-        let founding = match history.and_then(|history| history.ids.first()) {
-            Some(id) => id.clone(),
-            None => History::id_of(&client.checkpoint(1).await?.chain_hash),
-        };
+        let history = history_of(&status).ok_or_else(|| {
+            failed!("node {} cannot read the cluster's history", status.node_id).hint(SEE_STATUS)
+        })?;
         Ok(Self {
             client,
             status,
             end,
             time: time(now_ms),
-            founding,
+            history,
             unconfirmed,
         })
     }
@@ -105,29 +102,21 @@ impl Original {
         }
         Ok(last)
     }
+}
 
-    /// The history of the cluster. Nodes of earlier releases do not say whether it was restored, so only its founding is
-    /// known then.
-    pub fn history(&self) -> History {
-        let beginning = |id: &String| Beginning {
-            id: id.clone(),
-            ..Beginning::default()
-        };
-        match &self.status.history {
-            Some(history) => History {
-                beginnings: history.ids.iter().map(beginning).collect(),
-                line: history.line.clone(),
-                rank: history.rank,
-                is_copy: history.is_copy,
-                removals: history.removals.clone(),
-            },
-            None => History {
-                beginnings: vec![beginning(&self.founding)],
-                line: self.founding.clone(),
-                ..History::default()
-            },
-        }
-    }
+fn history_of(status: &StatusResponse) -> Option<History> {
+    let history = status.history.clone()?;
+    let beginning = |id| Beginning {
+        id,
+        ..Beginning::default()
+    };
+    Some(History {
+        beginnings: history.ids.into_iter().map(beginning).collect(),
+        line: history.line,
+        rank: history.rank,
+        is_copy: history.is_copy,
+        removals: history.removals,
+    })
 }
 
 /// The status of a node that has applied a log index. Behind a proxy, each request may go to another node.

@@ -16,7 +16,7 @@ use crate::attempt::FailedAttempt;
 use crate::call::rpc;
 use crate::error::Result;
 use crate::resumable::{ItemStream, Resumable, stream_of};
-use crate::{Client, ClientError, Moment, sender_filter};
+use crate::{Client, ClientError, Moment};
 
 /// Events in order. The stream ends after the requested events. With `follow`, it never ends.
 pub type EventStream = ItemStream<StoredEvent>;
@@ -80,13 +80,6 @@ impl EventQuery {
     pub fn with_limit(self, limit: u64) -> Self {
         Self { limit, ..self }
     }
-
-    /// Apply the filters that nodes of earlier releases ignore. A damaged event passes, so that its reader reports it.
-    fn keeps(&self, stored: &StoredEvent) -> bool {
-        let passes =
-            |event: Event| sender_filter::event_passes(&self.session, &self.filter, &event);
-        !sender_filter::is_set(&self.filter) || decode_event(stored).ok().is_none_or(passes)
-    }
 }
 
 /// Decode a stored event.
@@ -119,12 +112,11 @@ impl Client {
     ) -> Result<(Vec<StoredEvent>, Option<u64>)> {
         let request = ReadEventsRequest {
             newest_first: true,
-            ..query.clone().into()
+            ..query.into()
         };
         let events = self.open_stream(request, rpc!(Audit::read_events)).await?;
         let mut events: Vec<_> = self.without_failover(events).try_collect().await?;
         let next = events.pop_if(|last| last.event.is_empty());
-        events.retain(|event| query.keeps(event));
         Ok((events, next.map(|next| next.position)))
     }
 
@@ -278,11 +270,7 @@ impl Resumable for EventQuery {
     type Item = StoredEvent;
 
     async fn open(&mut self, client: &Client) -> Result<Streaming<StoredEvent>> {
-        let mut request = ReadEventsRequest::from(self.clone());
-        if sender_filter::is_set(&self.filter) {
-            // A node of an earlier release would count the events that don't match. `read_events` applies the limit.
-            request.limit = 0;
-        }
+        let request = ReadEventsRequest::from(self.clone());
         client.open_stream(request, rpc!(Audit::read_events)).await
     }
 
@@ -290,7 +278,7 @@ impl Resumable for EventQuery {
         self.from = event.position + 1;
         self.previous_hash = event.hash.to_vec();
         // A message without an event answers `with_previous`.
-        Ok((!event.event.is_empty() && self.keeps(&event)).then_some(event))
+        Ok((!event.event.is_empty()).then_some(event))
     }
 
     fn is_finite(&self) -> bool {

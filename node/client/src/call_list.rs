@@ -1,6 +1,6 @@
 //! Lists tool calls. Each node knows those that it runs, and the log has those that have ended.
 
-use snakepit_machine::{CALL_OUTCOMES, EXTENSIONS_SINCE, Event, JOBS_SINCE, Payload, Postponement};
+use snakepit_machine::{CALL_OUTCOMES, Event, Payload, Postponement};
 use snakepit_proto::cluster::{
     ListCallsRequest, Member, RunningCall, cluster_client::ClusterClient as Cluster,
 };
@@ -243,25 +243,19 @@ impl Client {
         limit: usize,
         from: CallCursor,
     ) -> Result<EndedCalls> {
-        let version = self.status().await?.machine_version;
-        let mut kinds = vec!["CallEnded", "CallsRecorded"];
-        // Nodes of earlier releases refuse a filter with events that they do not know.
-        if version >= JOBS_SINCE {
-            kinds.extend(["JobPostponed", "JobEnded"]);
-        }
-        // Earlier nodes would miss the calls that ran while their session didn't exist.
-        let session = match version >= EXTENSIONS_SINCE {
-            true => query.session.clone(),
-            false => String::new(),
-        };
+        let kinds = ["CallEnded", "CallsRecorded", "JobPostponed", "JobEnded"];
         let search = EventQuery {
             to: from.to,
             // A session's search has a budget only if it has no limit.
-            limit: if session.is_empty() { EVENTS_MAX } else { 0 },
-            session,
+            limit: if query.session.is_empty() {
+                EVENTS_MAX
+            } else {
+                0
+            },
+            session: query.session.clone(),
             with_calls: true,
             filter: EventFilter {
-                events: kinds.into_iter().map(str::to_owned).collect(),
+                events: kinds.map(str::to_owned).into(),
                 tool: query.tool.clone(),
                 since_ms: query.since_ms,
                 ..EventFilter::default()

@@ -66,16 +66,10 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Refused` if the member does not answer, or the current node runs an earlier release.
+    /// `Refused` if the member does not answer.
     pub async fn status_of(&self, of_node: u64) -> Result<StatusResponse> {
         let status = self.read(StatusRequest { of_node }, rpc!(Cluster::status));
-        let status = status.await?.value;
-        match status.relayed || status.node_id == of_node {
-            true => Ok(status),
-            false => Err(ClientError::Refused(
-                format!("node {of_node} was not asked").into(),
-            )),
-        }
+        Ok(status.await?.value)
     }
 
     /// Like [`Self::status_of`], for a node that shall be added.
@@ -166,7 +160,6 @@ impl Client {
     ///
     /// `Refused` if a node cannot join, or if too few of the other ones respond.
     pub async fn change_nodes(&self, put: Vec<Member>, remove: Vec<u64>) -> Result<Vec<u64>> {
-        let own_ids = put.iter().map(|member| member.node_id).collect();
         let forwarded = false;
         let request = ChangeNodesRequest {
             put,
@@ -176,19 +169,16 @@ impl Client {
         let change = self.ask_leader(request, |leader, request| async move {
             leader.call_once(request, rpc!(Cluster::change_nodes)).await
         });
-        let ids = change.await?.node_ids;
-        // Earlier releases give no ids.
-        Ok(if ids.is_empty() { own_ids } else { ids })
+        Ok(change.await?.node_ids)
     }
 
     /// Replace a node by a new one, which must be running with an empty data directory, and wait until it has its vote.
-    /// Returns its id in the cluster. This also works while nodes of an earlier release are members.
+    /// Returns its id in the cluster.
     ///
     /// # Errors
     ///
     /// `Refused` if the new node cannot join.
     pub async fn replace_node(&self, lost: u64, by: Member) -> Result<u64> {
-        let own_id = by.node_id;
         let request = ReplaceNodeRequest {
             lost,
             by: Some(by),
@@ -197,8 +187,7 @@ impl Client {
         let change = self.ask_leader(request, |leader, request| async move {
             leader.call_once(request, rpc!(Cluster::replace_node)).await
         });
-        let id = change.await?.node_id;
-        Ok(if id == 0 { own_id } else { id })
+        Ok(change.await?.node_id)
     }
 
     /// For nodes: pass a request on to the leader, which must be the only endpoint.

@@ -79,8 +79,7 @@ impl FromStr for Endpoint {
 pub(crate) struct RelayTo(pub u64);
 
 impl RelayTo {
-    /// If the extensions of a request name a member, append `@` and its id to the path. A node of an earlier release would
-    /// ignore a header, and take the request for its own.
+    /// If the extensions of a request name a member, append `@` and its id to the path.
     pub fn move_to_path<B>(request: &mut Request<B>) {
         if let Some(Self(id)) = request.extensions_mut().remove() {
             let path = format!("{}@{id}", request.uri().path());

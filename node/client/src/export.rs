@@ -56,11 +56,7 @@ impl Client {
         let whole = client.call(Retry::Read, Timeout::Remaining, request.clone(), send);
         match whole.await {
             // It may be too large for one message.
-            Err(ClientError::Exhausted(message)) => match parts::export(&client, request).await {
-                // Earlier releases have no such call.
-                Err(ClientError::Other(_)) => Err(ClientError::Exhausted(message)),
-                export => export,
-            },
+            Err(ClientError::Exhausted(_)) => parts::export(&client, request).await,
             whole => whole,
         }
     }

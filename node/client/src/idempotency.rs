@@ -24,7 +24,7 @@ pub fn http_name(key: &str, user: &str, declared: &str) -> String {
     stable_hash(&[key, user, declared].map(str::as_bytes))
 }
 
-/// The start of the request ids of a direct call. The first release didn't scope keys to a principal.
+/// The start of the request ids of a direct call. Logs can also have such ids without a principal.
 pub fn call_prefix(key: &str, principal: Option<&str>) -> String {
     let scoped = principal.map_or_else(|| key.to_owned(), |name| format!("{name}\n{key}"));
     format!("{CALL_PREFIX}{}", blake3::hash(scoped.as_bytes()).to_hex())

@@ -32,7 +32,7 @@ pub use self::overview::{Attention, JobTotals, Schedules, ToolTotal};
 pub use self::pauses::Pauses;
 pub use self::request::JobRequest;
 use self::request::millis;
-pub use self::risks::{describe_risks, require_risk_check, risky_retry_refusal};
+pub use self::risks::{describe_risks, risky_retry_refusal};
 pub use self::status::Job;
 use crate::call::rpc;
 use crate::error::Result;
@@ -268,7 +268,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `NotFound` if it has no such step. `Refused` if it is running, if `skip_risky` applies, or until all nodes are upgraded.
+    /// `NotFound` if it has no such step. `Refused` if it is running, or if `skip_risky` applies.
     pub async fn rerun_job(
         &self,
         id: &JobId,
@@ -314,13 +314,7 @@ impl Client {
             only_cron: query.only_cron,
             newest_first: query.newest_first,
         };
-        let mut page = self.read(request, rpc!(Jobs::list_jobs)).await?.value;
-        page.jobs
-            .retain(|job| page.filtered || query.filter.matches(job));
-        // Earlier releases ignore these filters even if they answer `filtered`.
-        page.jobs.retain(|job| query.filter.matches_user(job));
-        page.jobs
-            .retain(|job| !query.only_cron || !job.cron.is_empty());
+        let page = self.read(request, rpc!(Jobs::list_jobs)).await?.value;
         Ok(JobPage {
             jobs: page.jobs.into_iter().map(Job).collect(),
             next: page.next_page_token,

@@ -65,7 +65,7 @@ pub use export::Moment;
 pub use job::{
     Attention, BulkAction, BulkOrder, EndedAs, Job, JobFilter, JobId, JobPage, JobQuery,
     JobRequest, JobState, JobTotals, Pauses, Schedules, ToolTotal, describe_risks,
-    require_risk_check, risky_retry_refusal,
+    risky_retry_refusal,
 };
 pub use json::{any_to_json, argument_from_text};
 pub use optimization::{Lock, Optimization, Optimizing, Stopped};

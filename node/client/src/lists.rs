@@ -38,17 +38,12 @@ impl Client {
                 .read(request.clone(), rpc!(Sessions::read_list))
                 .await?
                 .value;
-            // Nodes of earlier releases read only the current version.
             if part.version != variable.version
                 || (part.items.is_empty() && part.next_page_token.is_empty())
             {
-                return Err(ClientError::Conflict(
-                    format!(
-                        "list {} has changed while it was read; hint: retry, or upgrade the nodes",
-                        variable.name
-                    )
-                    .into(),
-                ));
+                let name = &variable.name;
+                let text = format!("list {name} has changed while it was read; hint: retry");
+                return Err(ClientError::Conflict(text.into()));
             }
             request.from += part.items.len() as u64;
             request.page_token = part.next_page_token;

@@ -25,7 +25,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Unavailable` if it does not respond. `Other` if it is running, but the endpoints are too old to relay.
+    /// `Unavailable` if it does not respond.
     pub async fn reach(&self, member: &Member) -> Result<Reached> {
         let mut reasons = match self.reach_directly(member).await {
             Ok(reached) => return Ok(reached),
@@ -35,23 +35,11 @@ impl Client {
         for endpoint in self.endpoints() {
             attempts.push(self.reach_through(endpoint, member));
         }
-        let mut has_old_node = false;
         while let Some(result) = attempts.next().await {
             match result {
                 Ok(reached) => return Ok(reached),
-                Err(ClientError::Other(_)) => has_old_node = true,
                 Err(error) => reasons.push(error.reason().to_owned()),
             }
-        }
-        let id = member.node_id;
-        if has_old_node
-            && let Ok(status) = self.impatient().status_of(id).await
-            && is_member(&status, member)
-        {
-            return Err(ClientError::Other(format!(
-                "node {id} is running, but this machine cannot reach it, and the other nodes are too old to relay requests; hint: upgrade them, or run the command where {} is reachable",
-                member.client_address
-            ).into()));
         }
         Err(ClientError::Unavailable(join(&reasons).into()))
     }
@@ -87,16 +75,7 @@ impl Client {
     async fn reach_through(&self, endpoint: Endpoint, member: &Member) -> Result<Reached> {
         let mut client = self.at(&endpoint)?;
         client.relay_to = Some(RelayTo(member.node_id));
-        let status = match client.impatient().probe().await {
-            // A node of an earlier release cannot relay, but it may be the member itself.
-            Err(too_old @ ClientError::Other(_)) => {
-                client.relay_to = None;
-                let status = client.impatient().probe().await?;
-                check_identity(&endpoint, &status, member).map_err(|_| too_old)?;
-                status
-            }
-            status => status?,
-        };
+        let status = client.impatient().probe().await?;
         check_identity(&member.client_address.parse()?, &status, member)?;
         Ok(Reached { client, status })
     }

@@ -1,5 +1,4 @@
-//! The filters that select by a request's sender: its user, and its idempotency key. Nodes apply them, and so do clients,
-//! because nodes before 0.9.0 ignore them.
+//! The filters that select by a request's sender: its user, and its idempotency key.
 
 use snakepit_machine::{CallRecord, Event, Payload, glob};
 use snakepit_proto::cluster::EventFilter;
@@ -10,11 +9,6 @@ use crate::idempotency::has_key;
 pub fn is_user(user: &str, principal: &str) -> bool {
     let rest = principal.strip_prefix(user);
     user.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-}
-
-/// Whether a filter has a user or an idempotency key.
-pub(crate) fn is_set(filter: &EventFilter) -> bool {
-    !filter.user.is_empty() || !filter.idempotency_key.is_empty()
 }
 
 /// Whether an event has the user and the idempotency key of a filter. In a batch, one call must match the whole filter.

@@ -68,7 +68,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Refused` if the member does not answer, or runs an earlier release. `Other` if the current node does.
+    /// `Refused` if the member does not answer.
     pub async fn worker_logs(
         &self,
         of_node: u64,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::TryStreamExt as _;
 use snakepit_client::{ChangeCause, Client, ClientError, EventQuery, decode_event};
 use snakepit_evidence::journal::Journal;
-use snakepit_machine::{Event, Payload, attempt_node};
+use snakepit_machine::{Event, Payload};
 use snakepit_report::format::last_chars;
 use snakepit_report::terminal::escape_name;
 
@@ -40,11 +40,7 @@ pub(crate) async fn journal(client: &Client, call_id: &str) -> Result<Journal, C
         journal_of: call_id.to_owned(),
         ..EventQuery::default()
     };
-    // Nodes of earlier releases have no attempts, and refuse a filter with events that they do not know.
-    let is_attempt = attempt_node(call_id).is_some();
-    let kinds = Journal::EVENTS.into_iter();
-    let kinds = kinds.filter(|kind| is_attempt || !kind.starts_with("Job"));
-    query.filter.events = kinds.map(str::to_owned).collect();
+    query.filter.events = Journal::EVENTS.map(str::to_owned).into();
     let mut journal = Journal::default();
     for event in read(client, query).await? {
         journal.add(call_id, event);

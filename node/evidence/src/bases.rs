@@ -162,8 +162,8 @@ impl LogSource {
             }
             Self::Cluster(client) => match client.bases().await {
                 Ok(names) => names.iter().filter_map(|name| Base::parse(name)).collect(),
-                // The node has an earlier release, or reading the events will report the same.
-                Err(ClientError::Other(_) | ClientError::Denied(_)) => Vec::new(),
+                // Reading the events will report the same.
+                Err(ClientError::Denied(_)) => Vec::new(),
                 Err(error) => return Err(io::Error::new(ErrorKind::NotConnected, as_io(error))),
             },
         })

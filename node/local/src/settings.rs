@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use snakepit_client::Endpoint;
 use snakepit_evidence::checkpoint::{KeyError, SigningKey, origin};
+use snakepit_proto::text;
 use snakepit_report::{Error, Result, failed, file};
 
 use crate::layout::Layout;
@@ -27,12 +28,9 @@ pub fn keep_changed(layout: &Layout, record: &Record) -> Result<Vec<PathBuf>> {
     let mut copies = Vec::new();
     for node in &record.nodes {
         let (path, written) = (layout.settings(node.id), render(layout, record, node)?);
-        if let Some(text) = fs::read_to_string(&path)
-            .ok()
-            .filter(|text| *text != written)
-        {
+        if let Some(bytes) = fs::read(&path).ok().filter(|it| it != written.as_bytes()) {
             let copy = path.with_added_extension("old");
-            file::write(&copy, text.as_bytes())?;
+            file::write(&copy, &bytes)?;
             copies.push(copy);
         }
     }
@@ -44,7 +42,7 @@ pub fn edited(layout: &Layout, record: &Record) -> Result<BTreeSet<String>> {
     let parse = |text: String| text.parse::<toml::Table>().unwrap_or_default();
     let mut names = BTreeSet::new();
     for node in &record.nodes {
-        let text = fs::read_to_string(layout.settings(node.id)).unwrap_or_default();
+        let text = text::read(layout.settings(node.id)).unwrap_or_default();
         let actual = parse(with_new_paths(&text, layout, node.id).unwrap_or(text));
         let written = parse(render(layout, record, node)?);
         for (section, values) in &actual {
@@ -78,7 +76,7 @@ pub fn write_node(layout: &Layout, record: &Record, node: &NodeRecord) -> Result
 /// use the old directory, or start with an empty one.
 pub(crate) fn follow_directory(layout: &Layout, id: u64) -> Result {
     let path = layout.settings(id);
-    let text = fs::read_to_string(&path).map_err(Error::file("read", &path))?;
+    let text = text::read(&path).map_err(Error::file("read", &path))?;
     match with_new_paths(&text, layout, id) {
         Some(new) if new != text => file::write(&path, new.as_bytes()),
         _ => Ok(()),
@@ -87,7 +85,7 @@ pub(crate) fn follow_directory(layout: &Layout, id: u64) -> Result {
 
 /// Whether the settings file of a node sets `listen.web`.
 pub(crate) fn has_web(layout: &Layout, id: u64) -> bool {
-    let text = fs::read_to_string(layout.settings(id)).unwrap_or_default();
+    let text = text::read(layout.settings(id)).unwrap_or_default();
     let settings: toml::Table = text.parse().unwrap_or_default();
     settings
         .get("listen")
@@ -223,7 +221,7 @@ python = {python}
             text += &format!("cwd = {}\n", quoted(cwd));
         }
         if let Some(slots) = pool.slots.filter(|slots| *slots > 1) {
-            // Earlier releases need both settings.
+            // `concurrency` is implied, but existing node.toml files have it, and would otherwise count as edited.
             text += &format!("slots = {slots}\nconcurrency = \"thread\"\n");
         }
     }

@@ -97,7 +97,7 @@ fn threads_flag(layout: &Layout) -> Option<String> {
 }
 
 /// The address for MCP clients and browsers that a node gets, unless the user has chosen one. It is not in the settings
-/// file, so that clusters of earlier releases get it too, and these releases can still read the file.
+/// file, so that it also applies to existing clusters, whose node.toml has no `listen.web`.
 fn web_address(layout: &Layout, node: &NodeRecord, notes: Notes) -> Option<String> {
     if std::env::var_os(WEB_VARIABLE).is_some() || settings::has_web(layout, node.id) {
         return None;

@@ -91,7 +91,7 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
             let workers = snakepit_client::merge_streams(workers.flatten());
             super::workers::check_crashes(&mut checks, &workers);
             super::workers::check_outliers(&mut checks, &workers);
-            super::workers::check_packages(&mut checks, workers.into_iter());
+            super::packages::check(&mut checks, &live, &workers);
         }
         Err(error) => checks.warn("pools", error.message, error.hint.unwrap_or_default()),
     }
@@ -148,7 +148,7 @@ fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {
     }
 }
 
-/// Check how close the cluster is to its limits, and to full disks. Nodes of earlier releases report neither.
+/// Check how close the cluster is to its limits, and to full disks.
 fn room(checks: &mut Checks, nodes: &[NodeStatus]) {
     let has_limits = statuses(nodes).any(|status| !status.limits.is_empty());
     let limits = has_limits.then(|| "no limit is near".to_owned());
@@ -187,6 +187,9 @@ async fn archive(checks: &mut Checks, client: &Client, nodes: &[NodeStatus]) {
 }
 
 fn versions(checks: &mut Checks, live: &[&StatusResponse]) {
+    if let Some(problem) = problems::unsupported_releases(live.iter().copied()) {
+        return checks.fail("versions", problem, problems::UNSUPPORTED_HINT);
+    }
     let own = env!("CARGO_PKG_VERSION");
     let others: Vec<_> = live
         .iter()
@@ -452,9 +455,22 @@ mod tests {
     }
 
     #[test]
+    fn only_nodes_before_the_oldest_supported_release_fail_the_check() {
+        let releases = ["0.1.0", "0.9.12", "0.10.0", "0.100.0", "1.0.0"];
+        let nodes = Vec::from_iter((1..).zip(releases).map(|(id, it)| status(id, 1, 1, it)));
+        let mut checks = Checks::new("cluster");
+        versions(&mut checks, &Vec::from_iter(&nodes));
+        assert_eq!(verdicts(&checks), [Fail]);
+        assert_eq!(
+            checks.checks[0].found,
+            "this release does not work with nodes older than 0.10.0: node 1 has 0.1.0, node 2 has 0.9.12"
+        );
+    }
+
+    #[test]
     fn missing_nodes_missing_leaders_and_other_versions_are_reported() {
         let own = env!("CARGO_PKG_VERSION");
-        let (first, second) = (status(1, 2, 1, own), status(2, 1, 2, "0.0.1"));
+        let (first, second) = (status(1, 2, 1, own), status(2, 1, 2, "0.10.0"));
         let mut checks = Checks::new("cluster");
         versions(&mut checks, &[&first, &second]);
         leader(&mut checks, &[&first, &second]);

@@ -50,10 +50,8 @@ pub(super) async fn check(checks: &mut Checks, client: &Client) {
 fn not_checked(checks: &mut Checks, name: &str, error: &ClientError) {
     let found = format!("not checked: {}", error.reason());
     match error {
-        // Only auditors can read the log, and earlier releases lack these requests.
-        ClientError::Denied(_) | ClientError::Invalid(_) | ClientError::Other(_) => {
-            checks.ok(name, found)
-        }
+        // Only auditors can read the log.
+        ClientError::Denied(_) => checks.ok(name, found),
         _ => checks.warn(name, found, "run the check again"),
     }
 }

@@ -34,18 +34,13 @@ pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses)
         Ok(stuck) => stuck
             .iter()
             .for_each(|(ready, job)| warn(checks, *ready, job)),
-        // The node runs a release without jobs.
-        Err(ClientError::Other(_)) => {}
         Err(error) => checks.warn("jobs", error.reason(), error.hint().unwrap_or_default()),
     }
 }
 
 pub(super) fn not_checked(checks: &mut Checks, what: &str, error: &ClientError) {
-    // Earlier releases lack these jobs, and the search for stuck jobs reports a missing permission.
-    if !matches!(
-        error,
-        ClientError::Denied(_) | ClientError::Invalid(_) | ClientError::Other(_)
-    ) {
+    // The search for stuck jobs reports a missing permission.
+    if !matches!(error, ClientError::Denied(_)) {
         let found = format!("not all {what} were checked: {}", error.reason());
         checks.warn("jobs", found, "run the check again");
     }

@@ -72,11 +72,7 @@ fn warn_about(checks: &mut Checks, tool: &str, schema: &Json) {
     if lacks_items(schema) {
         let found =
             format!("some MCP clients reject tool {tool}: an array in its schema has no `items`");
-        checks.warn(
-            "schemas",
-            found,
-            "add `\"items\": {}` to the array, or upgrade the workers' snakepit package",
-        );
+        checks.warn("schemas", found, "add `\"items\": {}` to the array");
     }
     let unchecked = unchecked_parts(schema).join(", ");
     if !unchecked.is_empty() {

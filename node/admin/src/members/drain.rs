@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::Members;
 use crate::status::STATUS_TIMEOUT;
 
-/// The grace period of nodes that report none.
+/// The shortest grace period, which also applies to nodes that do not respond.
 const GRACE_DEFAULT: Duration = Duration::from_secs(5);
 /// Time limit of each request about jobs. A removal must also work while they fail.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,14 +72,12 @@ impl Members<'_> {
     pub(super) async fn drain(&self, client: &Client, ids: &[u64]) -> Drained {
         let client = client.clone().with_timeout(REQUEST_TIMEOUT);
         let mut drained = Drained::default();
-        match self.pause_and_wait(&client, ids, &mut drained).await {
-            // The node runs a release without jobs.
-            Ok(()) | Err(ClientError::Other(_)) => {}
-            Err(error) => tell!(
+        if let Err(error) = self.pause_and_wait(&client, ids, &mut drained).await {
+            tell!(
                 self.notes,
                 "warning: cannot wait for running jobs, so some may be interrupted: {}",
                 error.reason()
-            ),
+            );
         }
         drained
     }

@@ -84,7 +84,7 @@ pub struct Packed {
     pub bundle: Bundle,
 }
 
-/// Whether a cluster that knows releases answers, even if it rejects this user.
+/// Whether the cluster answers, even if it rejects this user.
 pub async fn is_reachable(client: &Client) -> bool {
     let probe = tokio::time::timeout(PROBE_TIMEOUT, client.releases("", ""));
     matches!(probe.await, Ok(Ok(_) | Err(ClientError::Denied(_))))
@@ -154,21 +154,11 @@ async fn plan(client: &Client, pool: &str, definition_json: &str) -> Result<Targ
     let plan = client.plan_release(pool, definition_json).await;
     let plan = plan.map_err(|error| match error {
         ClientError::Invalid(_) => Error::from(error).context(MANIFEST),
-        error => explain(error),
+        error => error.into(),
     })?;
     Ok(Target {
         python_version: plan.python_version,
         requirements: plan.requirements,
         previous_lock: plan.current_lock,
     })
-}
-
-/// Nodes of earlier releases do not know the requests.
-pub fn explain(error: ClientError) -> Error {
-    match error {
-        ClientError::Other(_) => {
-            Error::from(error).hint("releases need Snakepit 0.4 or later on all nodes")
-        }
-        error => error.into(),
-    }
 }

@@ -8,8 +8,6 @@ use snakepit_proto::cluster::{PoolReleases, Release};
 use snakepit_proto::hex;
 use snakepit_report::{Error, Result, failed};
 
-use super::explain;
-
 /// A release, with the outcome of one of its rollouts.
 #[derive(Clone, Debug, Default)]
 pub struct PastRelease {
@@ -54,7 +52,7 @@ pub struct PastReleases<'a> {
 impl<'a> PastReleases<'a> {
     /// An empty `pool` selects all.
     pub async fn open(client: &'a Client, pool: &'a str) -> Result<Self> {
-        let response = client.releases(pool, "").await.map_err(explain)?;
+        let response = client.releases(pool, "").await?;
         let candidates = response.pools.iter().filter_map(|it| it.candidate.as_ref());
         Ok(Self {
             client,
@@ -154,7 +152,7 @@ impl<'a> PastReleases<'a> {
     pub async fn add_cause(&self, record: &mut PastRelease) -> Result {
         if record.state == "failed" {
             let asked = self.client.releases(&record.pool, &record.release.rollout);
-            let mut nodes = asked.await.map_err(explain)?.nodes.into_iter();
+            let mut nodes = asked.await?.nodes.into_iter();
             if let Some(node) = nodes.find(|node| node.state == "failed") {
                 record.cause = format!("node {}: {}", node.node_id, without_hint(&node.problem));
                 record.output = node.problem_log;

@@ -11,7 +11,7 @@ use snakepit_proto::release_id;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 
 use super::warnings::has_size_0;
-use super::{PastRelease, PastReleases, Warnings, explain, tell_findings};
+use super::{PastRelease, PastReleases, Warnings, tell_findings};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the standby workers of a current release may take to replace the old ones.
@@ -102,7 +102,7 @@ impl<'a> Rollout<'a> {
             if nodes.iter().all(|node| node.job_check.is_none()) {
                 tell!(
                     self.notes,
-                    "warning: no node has reported a check of the open jobs, which needs Snakepit 0.7 or later and a node that can list them"
+                    "warning: no node has reported a check of the open jobs, which needs a node that can list them"
                 );
                 return;
             }
@@ -117,8 +117,7 @@ impl<'a> Rollout<'a> {
     }
 
     async fn state(&self, rollout: &str) -> Result<(PoolReleases, Vec<RolloutProgress>)> {
-        let response = self.client.releases(&self.pool, rollout).await;
-        let response = response.map_err(explain)?;
+        let response = self.client.releases(&self.pool, rollout).await?;
         let releases = response.pools.into_iter().next().unwrap_or_default();
         Ok((releases, response.nodes))
     }
@@ -246,7 +245,7 @@ impl<'a> Rollout<'a> {
                             .hint("go back with `snakepit release rollback`"));
                     } else if self.warnings.check().is_err() {
                         return Err(failed!("the release is current despite --strict, because the leader did not see its warnings")
-                            .hint("go back with `snakepit release rollback`, and upgrade any nodes that are older than 0.5"));
+                            .hint("go back with `snakepit release rollback`"));
                     }
                     return result.map_err(|error| {
                         let error = error.context("the release is current, but does not run");

@@ -44,7 +44,7 @@ impl Warnings {
             self.add("the release has size = 0, so no worker has tested its code");
         }
         let Some(client) = client else { return Ok(()) };
-        let releases = client.releases(pool, "").await.map_err(super::explain)?;
+        let releases = client.releases(pool, "").await?;
         let current = releases.pools.into_iter().find_map(|it| it.current);
         let mut pools = client.list_pools().await?.value.into_iter();
         match (pools.find(|it| it.name == pool), current) {

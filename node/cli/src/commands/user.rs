@@ -5,7 +5,7 @@ use std::time::Instant;
 use jiff::Timestamp;
 use serde_json::json;
 use snakepit_admin::tokens::new_access;
-use snakepit_client::{ClientError, Job, JobQuery, JobState, PutUserRequest, User};
+use snakepit_client::{Job, JobQuery, JobState, PutUserRequest, User};
 use snakepit_report::format::time;
 use tokio::sync::Mutex;
 
@@ -209,8 +209,6 @@ async fn remove(context: &Context, names: &[String]) -> Result {
                 .filter(|job| is_of_user(job, name))
                 .cloned()
                 .collect(),
-            // The node runs a release without jobs.
-            Err(ClientError::Other(_)) => Vec::new(),
             // For example, administrators can remove themselves.
             Err(error) => {
                 note!(

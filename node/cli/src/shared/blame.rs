@@ -31,7 +31,8 @@ struct BlamedWrite {
 }
 
 impl BlamedWrite {
-    /// Falls back to the journal only for events of earlier releases, because its record may be of a later attempt.
+    /// Falls back to the journal only for events whose cause has no code or version, because the journal's record may be
+    /// of a later attempt.
     fn tool_version(&self) -> &str {
         let cause = &self.event.cause;
         match cause.code.is_empty() && cause.tool_version.is_empty() {

@@ -24,7 +24,7 @@ use crate::{Client, ClientError, Indexed};
 const WHOLE_BYTES_MAX: usize = (64 << 20) - (4 << 10);
 /// Maximum size of a part with several variables or programs, in bytes.
 const PART_BYTES_MAX: usize = 4 << 20;
-/// Format version of parts. Nodes of earlier releases refuse it.
+/// Format version of parts.
 const PART_FORMAT: u32 = 2;
 
 /// Export a session in parts, and join them.

@@ -1,4 +1,4 @@
-//! The filters of job lists that need only a job's message. Nodes apply them, and so do clients after an earlier release.
+//! The filters of job lists that need only a job's message.
 
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{JobState, glob};
@@ -36,14 +36,10 @@ impl JobFilter {
         } else {
             job.ended_ms
         };
-        self.matches_user(job)
+        (is_user(&self.user, &job.principal) || is_user(&self.user, &job.first_principal))
             && (self.name.is_empty() || glob::matches(&self.name, &job.name))
             && self.since_ms <= time_ms
             && (self.until_ms == 0 || time_ms < self.until_ms)
-    }
-
-    pub(super) fn matches_user(&self, job: &Job) -> bool {
-        is_user(&self.user, &job.principal) || is_user(&self.user, &job.first_principal)
     }
 }
 

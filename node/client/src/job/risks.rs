@@ -1,9 +1,6 @@
 //! The risks of a retry, as the node's plan reports them.
 
-use snakepit_proto::session::{RetryPlan, RetryRisk};
-
-use crate::ClientError;
-use crate::error::Result;
+use snakepit_proto::session::RetryRisk;
 
 /// Maximum number of risks in one line.
 const DESCRIBED_MAX: usize = 5;
@@ -24,13 +21,4 @@ pub fn risky_retry_refusal(id: &str, risks: &[RetryRisk]) -> String {
         "job {id} was not retried, because {}; hint: check with `snakepit job show` that this is harmless before you retry it anyway",
         describe_risks(risks)
     )
-}
-
-/// Fails if a plan comes from a node that would report no risks, whatever the job has done.
-pub fn require_risk_check(plan: RetryPlan) -> Result<RetryPlan> {
-    if plan.risks_checked {
-        return Ok(plan);
-    }
-    let text = "this node can't check a retry for risks; hint: connect to a node of release 0.8.0 or later";
-    Err(ClientError::Invalid(text.to_owned().into()))
 }

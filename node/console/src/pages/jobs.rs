@@ -134,8 +134,8 @@ pub(super) async fn of_session(client: &Client, session: &str) -> Vec<Block> {
             let table = table("Open jobs", &found.jobs).into();
             [table].into_iter().chain(more).collect()
         }
-        // The session has ended, or the node runs a release without jobs.
-        Err(ClientError::NotFound(_) | ClientError::Other(_)) => Vec::new(),
+        // The session has ended.
+        Err(ClientError::NotFound(_)) => Vec::new(),
         Err(error) => vec![Block::problem(&error)],
     }
 }

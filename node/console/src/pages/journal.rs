@@ -49,12 +49,9 @@ pub(super) fn timeline(job: &Job) -> Block {
     Table::new("Timeline", &columns, job.steps.iter().map(row)).into()
 }
 
-/// The number that reasons and `--from` refer to. Nodes before 0.7.0 don't send it.
+/// The number that reasons and `--from` refer to.
 pub(crate) fn number(step: &JobStep) -> Text {
-    match step.number {
-        0 => Text::none(),
-        number => Text::dim(number.to_string()),
-    }
+    Text::dim(step.number.to_string())
 }
 
 pub(crate) fn name(step: &JobStep) -> Text {
@@ -65,7 +62,7 @@ pub(crate) fn name(step: &JobStep) -> Text {
 }
 
 fn retry_link(job: &Job, step: &JobStep) -> Option<Text> {
-    let is_operation = step.number > 0 && !["cut", "restart"].contains(&&*step.kind);
+    let is_operation = !["cut", "restart"].contains(&&*step.kind);
     let is_between_runs = !job.cron.is_empty() && job.attempt == 0;
     if !is_operation || step.dropped || is_between_runs || job.is(JobState::Running) {
         return None;

@@ -60,10 +60,8 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
         })
     }),
     ("disk free", "disk_free_bytes", |n| {
-        cell(n, |s| match s.disk_free_bytes {
-            // Nodes of earlier releases do not report it.
-            0 => Cell::none(),
-            bytes => Cell::number(format!("{} GiB", bytes >> 30)).with_json(bytes),
+        cell(n, |s| {
+            Cell::number(format!("{} GiB", s.disk_free_bytes >> 30)).with_json(s.disk_free_bytes)
         })
     }),
     ("", "disk_used_bytes", |n| {
@@ -232,6 +230,9 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     }
     for warning in uploads::warnings(&nodes) {
         note!("warning: {}\nhint: {}", warning.problem, warning.hint);
+    }
+    if let Some(problem) = problems::unsupported_releases(statuses(&nodes)) {
+        note!("warning: {problem}\nhint: {}", problems::UNSUPPORTED_HINT);
     }
     if let Some(problem) = problems::two_histories(&nodes) {
         return Err(Error::failed(problem).hint(problems::HISTORIES_HINT));

@@ -91,7 +91,7 @@ async fn plan(client: &Client, jobs: Vec<Job>, args: &RetryArgs) -> Result<Vec<(
             Err(error) if from.is_some() || error.is_outage() => return Err(error.into()),
             Err(error @ ClientError::Refused(_)) => note!("warning: {}", error.message()),
             Err(error) if args.skip_risky => return Err(error.into()),
-            // Auditors and nodes of earlier releases can still list the jobs.
+            // Auditors may not plan a retry, but can still list the jobs.
             Err(error) => {
                 note!(
                     "warning: cannot tell what job {} would repeat: {}",

@@ -1,7 +1,7 @@
 //! The options of `snakepit job retry`, and what they do to each job.
 
 use clap::builder::NonEmptyStringValueParser;
-use snakepit_client::{Client, ClientError, JobId, describe_risks, require_risk_check};
+use snakepit_client::{Client, ClientError, JobId, describe_risks};
 use snakepit_proto::session::{RetryPlan, RetryRisk};
 
 use super::selection::Selection;
@@ -35,11 +35,7 @@ impl RetryArgs {
         position: u64,
     ) -> Result<RetryPlan, ClientError> {
         let from = self.from.as_deref().unwrap_or_default();
-        let plan = client.plan_retry(id, position, from).await?;
-        match self.skip_risky {
-            true => require_risk_check(plan),
-            false => Ok(plan),
-        }
+        client.plan_retry(id, position, from).await
     }
 
     /// Return a job's risks, and retry it unless they make the command skip it.

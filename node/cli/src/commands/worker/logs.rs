@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use snakepit_client::{Client, ClientError, Member, ReadWorkerLogsResponse, WorkerLogCursor};
+use snakepit_client::{Client, ClientError, ReadWorkerLogsResponse, WorkerLogCursor};
 use snakepit_report::format::{counted, time};
 
 use crate::input::signals::stopped;
@@ -13,8 +13,6 @@ use crate::shared::worker_output;
 use crate::{Context, Error, Result, failed, note};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Time limit for a member that is asked directly.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(context: &Context, client: &Client, follow: bool) -> Result {
     let mut reader = Reader::default();
@@ -53,7 +51,7 @@ impl Reader {
         };
         let pages = members.iter().map(|member| {
             let after = self.cursors.get(&member.node_id).copied();
-            read(client, member, after.unwrap_or_default())
+            client.worker_logs(member.node_id, after.unwrap_or_default())
         });
         let pages = join_all(pages).await;
         let mut lines = Vec::new();
@@ -100,21 +98,5 @@ impl Reader {
             let lines = counted(page.dropped, "older line");
             note!("node {node} has dropped {lines} from memory; its own log has all output");
         }
-    }
-}
-
-async fn read(
-    client: &Client,
-    member: &Member,
-    after: WorkerLogCursor,
-) -> Result<ReadWorkerLogsResponse, ClientError> {
-    match client.worker_logs(member.node_id, after).await {
-        // The current node runs an earlier release, so it cannot relay the request.
-        Err(ClientError::Other(_)) => {
-            let direct = client.at(&member.client_address.parse()?)?;
-            let direct = direct.with_timeout(MEMBER_TIMEOUT);
-            direct.worker_logs(member.node_id, after).await
-        }
-        result => result,
     }
 }

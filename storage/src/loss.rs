@@ -151,7 +151,7 @@ pub fn reinstate(dir: &Path, identity: &Identity) -> io::Result<Option<LogLoss>>
         fs::write(&marker, "").map_err(file_error("write", &marker))?;
         sync_parent(&marker)?;
     }
-    Identity::retire(dir, "")?;
+    Identity::reinstate(dir)?;
     Ok(loss)
 }
 

@@ -205,7 +205,16 @@ impl Identity {
 
     /// Retire a directory: no node can start with it any more.
     pub fn retire(dir: &Path, reason: &str) -> Result<(), IdentityError> {
+        assert!(
+            !reason.is_empty(),
+            "an empty reason would reinstate the directory"
+        );
         Self::change(dir, |identity| identity.retired = reason.to_owned())
+    }
+
+    /// Undo [`Self::retire`].
+    pub(crate) fn reinstate(dir: &Path) -> Result<(), IdentityError> {
+        Self::change(dir, |identity| identity.retired.clear())
     }
 
     /// Retire a directory because a restored cluster with this rank answers at the address of a member.

@@ -13,13 +13,14 @@
 //! | `receive_limit` | Limits the total size of incomplete requests |
 //! | `lineage` | Rejects clients that have used a restored cluster |
 //! | `relay` | Forwards requests to the member that they name |
-//! | `warnings` | Logs suspicious requests |
+//! | `principal` | Checks the name that a caller declares |
 
 mod cross_origin;
 mod lineage;
 mod metrics;
 
 mod permissions;
+mod principal;
 mod receive_limit;
 mod relay;
 mod revocation;
@@ -27,7 +28,6 @@ mod revocation;
 mod tests;
 mod token;
 mod users;
-mod warnings;
 mod web;
 mod web_body;
 
@@ -61,8 +61,8 @@ use self::users::TokenHash;
 pub(crate) use self::users::Users;
 pub(crate) use self::web::{WebCaller, WebGate};
 use crate::failure::{ErrorKind, status_with_metadata, unavailable, with_reason};
+use crate::gate::principal::check_principal;
 use crate::gate::receive_limit::with_receive_quota;
-use crate::gate::warnings::warn_about_principal;
 use crate::listen::{Caller, Remote, Untrusted};
 use crate::quota::Quota;
 use crate::request::{Permission, RequestOptions, VerifiedUser, all_sessions_denial};
@@ -162,7 +162,7 @@ impl Gate {
         {
             return Err(connection_limit_status());
         }
-        warn_about_principal(request.headers());
+        check_principal(request.headers())?;
         Ok((token, permission))
     }
 

@@ -17,7 +17,7 @@ use super::{
     ClaimedUser, NODE_KEY_USER, connection_limit_message, cross_origin, denied, take_token,
 };
 use crate::failure::Failure;
-use crate::gate::warnings::warn_about_principal;
+use crate::gate::principal::check_principal;
 use crate::listen::{Caller, Remote, Untrusted};
 use crate::quota::Quota;
 use crate::request::{Permission, VerifiedUser};
@@ -108,7 +108,7 @@ impl WebGate {
 
     async fn authenticate(&self, request: &mut Parts) -> Result<Credential, Status> {
         let token = take_token(&mut request.headers)?;
-        warn_about_principal(&request.headers);
+        check_principal(&request.headers)?;
         let remote = request.extensions.get::<Remote>();
         let caller = remote.map_or(Caller::Untrusted(Untrusted::Anonymous), |remote| {
             remote.caller

@@ -3,7 +3,7 @@
 use snakepit_cluster_tests::calls::{clean_up, commit, get};
 use snakepit_cluster_tests::raw::{assert_refused, header_of};
 use snakepit_cluster_tests::{Cluster, Spec, eventually};
-use snakepit_machine::{JOBS_SINCE, JOBS_STOPPED_MAX, Payload};
+use snakepit_machine::{JOBS_STOPPED_MAX, Payload};
 use snakepit_proto::headers::{LIMIT, MISSING};
 use snakepit_proto::session::*;
 use tonic::Code;
@@ -287,27 +287,6 @@ async fn open_jobs_keep_their_session(cluster: &Cluster, caller: &Caller) {
     assert!(expires.seconds.unsigned_abs() > job.submitted_ms / 1_000 + 1);
     caller.cancel("short-kept", &["a"]).await.unwrap();
     remain(&[]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn jobs_and_their_changes_are_refused_while_a_member_does_not_know_them() {
-    let spec = Spec::nodes(2).set_on(2, "raft.machine_version_max", JOBS_SINCE - 1);
-    let cluster = Cluster::start(spec).await;
-    cluster.session("s").await;
-    for node in cluster.ids() {
-        let caller = Caller::of(&cluster, node).await;
-        let request = CommitRequest {
-            submits: vec![idle("a")],
-            ..commit("s", &[("n", 1)])
-        };
-        let refused = Code::FailedPrecondition;
-        assert_refused(caller.jobs().commit_jobs(request).await, refused, "upgrade");
-        assert_refused(caller.submit("", [idle("a")]).await, refused, "upgrade");
-        assert_refused(caller.pause(0, true).await, refused, "upgrade");
-        assert!(caller.ids(in_states("", &[])).await.is_empty());
-        let variable = cluster.calls(node).bridge.get_variable(get("s", "n")).await;
-        assert_refused(variable, Code::NotFound, "n");
-    }
 }
 
 #[tokio::test]

@@ -2,7 +2,6 @@
 
 mod command_interface;
 mod earlier;
-mod machine_versions;
 mod mixed_releases;
 mod node_interface;
 mod recorded_programs;

@@ -557,7 +557,7 @@ mod tests {
     #[test]
     fn a_full_queue_of_the_leader_names_its_limit() {
         let text = "2 writes are waiting, the limit propose_queue_max; hint: back off and retry";
-        // A leader on an older release sends only the text, without details.
+        // A stored rejection has only its text.
         let mut rejection = Rejection::exhausted(text);
         rejection.known_details = None;
         let status = Failure::from(ProposeError::Exhausted(rejection)).into_status();

@@ -47,7 +47,7 @@ impl Cluster {
         };
         let stamp = Stamp {
             time_ms: self.now_ms(),
-            version: SCHEDULES_SINCE,
+            version: *snakepit_machine::VERSIONS.start(),
             limits: &self.limits,
         };
         let stepped = step(&mut self.rows, point, stamp, &command).unwrap();

@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
 use hyper::HeaderMap;
-use snakepit_machine::wording::{self, MissingObject};
+use snakepit_machine::wording::MissingObject;
+use tonic::Status;
 use tonic::metadata::{BinaryMetadataKey, MetadataMap, MetadataValue};
-use tonic::{Code, Status};
 
 use super::{LIMIT, MISSING};
 
@@ -72,22 +72,14 @@ pub fn insert_text(metadata: &mut MetadataMap, name: &'static str, text: &str) {
     metadata.insert_bin(name, MetadataValue::from_bytes(text.as_bytes()));
 }
 
-/// What an error reports as missing. Without the header, as from older nodes, the text decides.
+/// What an error reports as missing.
 pub fn missing(status: &Status) -> Option<MissingObject> {
-    match status.metadata().get(MISSING) {
-        Some(name) => MissingObject::from_name(name.to_str().ok()?),
-        None if status.code() == Code::NotFound => MissingObject::in_text(status.message()),
-        None => None,
-    }
+    MissingObject::from_name(status.metadata().get(MISSING)?.to_str().ok()?)
 }
 
-/// The setting whose limit an error reports. Without the header, as from older nodes, the text decides.
+/// The setting whose limit an error reports.
 pub fn limit(status: &Status) -> Option<&str> {
-    match (status.metadata().get(LIMIT), status.code()) {
-        (Some(name), _) => name.to_str().ok(),
-        (None, Code::InvalidArgument | Code::ResourceExhausted) => wording::limit(status.message()),
-        (None, _) => None,
-    }
+    status.metadata().get(LIMIT)?.to_str().ok()
 }
 
 #[cfg(test)]

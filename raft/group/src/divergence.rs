@@ -152,7 +152,7 @@ impl Divergence {
                 None => runtime::sleep(RETRY_AFTER).await,
             }
         }
-        // Once this node has stopped, the others couldn't tell it from a dead one. Releases before 0.9.0 don't know the call.
+        // Once this node has stopped, the others couldn't tell it from a dead one.
         let node_id = self.leadership.local;
         let reports = self.other_voters().map(async |(_, mut client)| {
             let report = client.report_divergence(peer::DivergenceReport { node_id });

@@ -78,12 +78,8 @@ pub(crate) struct LeaderStream {
 impl LeaderStream {
     /// Record a message. Raft must not see it earlier.
     pub(crate) fn receive(&mut self, message: &peer::AppendRequest) {
-        let (Some(vote), lease @ (LeaseUse::Unused | LeaseUse::Wanted)) =
-            (message.vote, message.lease())
-        else {
-            return;
-        };
-        if lease == LeaseUse::Wanted {
+        let Some(vote) = message.vote else { return };
+        if message.lease() == LeaseUse::Wanted {
             self.leases.promise(vote.term);
         }
         if self.term.is_some() {

@@ -1,13 +1,12 @@
 //! The handle of the group.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
-use snakepit_machine::{Body, Command, Limits, NodeRow};
+use snakepit_machine::{Body, Command, Limits};
 use snakepit_proto::peer::forward_server::ForwardServer;
 use snakepit_proto::peer::raft_server::RaftServer;
 use snakepit_storage::{LogStorage, LogStore, NodeAddress, StateStorage, StateStore};
@@ -97,8 +96,6 @@ pub(crate) struct Inner {
     divergence: Arc<Divergence>,
     failover: Failover,
     guard: Guard,
-    /// The nodes that the cluster shall have, if a member runs a release that does not know their row.
-    pub(crate) unlogged_goal: std::sync::Mutex<Option<BTreeMap<u64, NodeRow>>>,
     /// Held while the leader decides on a request that changes the nodes.
     pub(crate) admission: Mutex<()>,
     /// The last number that this node has given to a new one.
@@ -289,7 +286,6 @@ impl Group {
                 divergence,
                 failover,
                 guard,
-                unlogged_goal: Default::default(),
                 admission: Mutex::default(),
                 last_new_id: Default::default(),
                 stop,

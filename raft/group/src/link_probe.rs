@@ -1,7 +1,7 @@
 //! Finds links that deliver heartbeats but drop large messages, as a wrong MTU does.
 //!
 //! A timeout can't tell such a link from a slow one, or from a busy machine. So a probe races one large message against a
-//! series of small ones, which those conditions delay just as much. It uses only calls that earlier releases answer too.
+//! series of small ones, which those conditions delay just as much.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const SMALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long another voter may take to probe its own links.
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node id in the metadata of `CheckLeader`. With it, `may_lead` also requires working links to a quorum without that
-/// node. Releases before 0.7.0 ignore it, so their links are assumed to work.
+/// node.
 const WITHOUT_NODE: &str = "snakepit-without-node";
 
 /// The result of probing the link to one node.

@@ -243,9 +243,9 @@ async fn a_command_that_a_member_does_not_know_is_refused() {
     assert!(stage.mark_sent());
     stage.mark_in_doubt();
     let batches = vec![queue.recv().await.unwrap(), queue.recv().await.unwrap()];
-    let batches = refuse_unsupported(batches, 1);
-    assert_eq!(batches.len(), 2, "version 1 knows the command");
-    assert!(refuse_unsupported(batches, 0).is_empty());
+    let batches = refuse_unsupported(batches, 16);
+    assert_eq!(batches.len(), 2, "version 16 knows the command");
+    assert!(refuse_unsupported(batches, 15).is_empty());
     let error = new.await.unwrap().unwrap_err();
     assert!(matches!(error, ProposeError::Unsupported(_)), "{error}");
     assert!(!error.maybe_done());

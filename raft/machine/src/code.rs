@@ -1,8 +1,7 @@
 //! Code identity: which code a worker runs.
 //!
 //! Commands can get no new fields, so their `worker` strings carry the identity as a suffix, which is split off when
-//! an event is made. Nodes send it only once the cluster has [`CODE_SINCE`](crate::CODE_SINCE). No earlier entry has
-//! it, so the split needs no check of the version.
+//! an event is made. No entry before version 11 has the suffix, so the split needs no check of the version.
 
 use crate::ID_BYTES_MAX;
 

@@ -1,14 +1,11 @@
 //! Sessions whose import has several steps, of which the last one is missing. They accept only the steps of their import,
 //! so that nobody takes a part of a session for the whole.
 //!
-//! Rows cannot get new fields, and verifiers of earlier releases refuse new fields of events. So the mark is the time to
+//! Rows cannot get new fields. So the mark is the time to
 //! live: nodes give whole seconds to all sessions except these. The last step sets the real time. The marked time is also
 //! the id of the import, which its steps send like the id of a lock.
 
 use crate::{Limits, Rejection, SessionRow};
-
-/// The first version of the state machine that protects incomplete sessions.
-pub(crate) const SINCE: u32 = 7;
 
 /// Approximate time to live of an incomplete session, in milliseconds.
 const TTL_MS: u64 = 600_000;
@@ -33,7 +30,7 @@ pub fn new_id(ttl_ms: u64, random: u64, is_anonymous: bool, limits: &Limits) -> 
     Some(if id.is_multiple_of(1_000) { id + 2 } else { id })
 }
 
-/// Whether the later parts of an import come without its id, because its client is of an earlier release. Such an import
+/// Whether the later parts of an import come without its id, which the gRPC API allows. Such an import
 /// replaces no other one, or their parts could not be told apart.
 pub fn is_anonymous(id: u64) -> bool {
     id.is_multiple_of(2)

@@ -92,9 +92,4 @@ pub use row::{
 pub use rows::{Chunks, Rows, RowsError, RowsExt, RowsMut, variable_id, variable_number};
 pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
-pub use version::{
-    AUTOMATIC_VERSION_MAX, CHAINS_SINCE, CODE_SINCE, COMMITS_SINCE, CUTS_SINCE, EAGER_STARTS_SINCE,
-    EXTENSIONS_SINCE, FLEETS_SINCE, ISOLATION_SINCE, JOBS_SINCE, NO_AFFINITY_SINCE, PACING_SINCE,
-    QUEUE_BYTES_SINCE, RELEASES_SINCE, REMOVALS_SINCE, SCHEDULES_SINCE, Stamp, TRIMS_SINCE,
-    VALUE_DIGESTS_SINCE, VERSIONS, WORKFLOWS_SINCE,
-};
+pub use version::{AUTOMATIC_VERSION_MAX, REMOVALS_SINCE, Stamp, VERSIONS, Version};

@@ -10,9 +10,8 @@ use crate::commands::{
     DecideError, Imported, Work, check_actor, check_constraints_size, check_value_size,
 };
 use crate::{
-    Body, Command, CommitJobs, CommittedCall, ImportedProgram, ImportedVariable, Limits, Origin,
-    RegisterVariable, Rejection, RollbackVariable, Rows, RowsExt, SetVariable, SetVariables, Value,
-    VariableRow, WorkerLabel, types,
+    Body, Command, ImportedProgram, ImportedVariable, Limits, Origin, RegisterVariable, Rejection,
+    RollbackVariable, Rows, RowsExt, SetVariable, SetVariables, Value, VariableRow, types,
 };
 
 /// Result of [`prepare`].
@@ -278,28 +277,4 @@ fn convert(
     kind.check(&value, &constraints).map_err(invalid)?;
     check_value_size(name, value.size_bytes(), limits)?;
     Ok(value)
-}
-
-impl Command {
-    /// Reduce all labels to plain worker ids, for a cluster with nodes that would not split them.
-    pub fn remove_code(&mut self) {
-        let reduce = |label: &mut String| label.truncate(WorkerLabel::parse(label).worker.len());
-        reduce(&mut self.origin.worker);
-        match &mut self.body {
-            Body::EndCall(end) => reduce(&mut end.worker),
-            Body::RecordCalls(records) => {
-                for call in &mut records.calls {
-                    reduce(&mut call.worker);
-                }
-            }
-            Body::Commit(commit) | Body::CommitJobs(CommitJobs { commit, .. }) => {
-                match &mut commit.call {
-                    Some(CommittedCall::Record(call)) => reduce(&mut call.worker),
-                    Some(CommittedCall::End(end)) => reduce(&mut end.worker),
-                    None => {}
-                }
-            }
-            _ => {}
-        }
-    }
 }

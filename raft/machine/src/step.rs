@@ -4,7 +4,7 @@ use crate::commands::{Context, DecideError, check_fence, check_length, check_wak
 use crate::evolve::{ended_session, evolve};
 use crate::row::outliving_request;
 use crate::rows::RowsExt;
-use crate::version::PERSONAL_IDS_SINCE;
+use crate::version::Version;
 use crate::{
     Answer, Body, Cause, Command, Event, ID_BYTES_MAX, Kept, Outcome, Payload, Rejection, Rows,
     RowsError, RowsMut, SessionRow, Stamp, WorkerLabel, incomplete,
@@ -41,7 +41,7 @@ impl StepResult {
 
     /// The events, and the outcome for the node that has proposed the command in this version of the state machine.
     pub fn into_parts(self, version: u32) -> (Vec<Event>, Outcome) {
-        let outcome = match self.is_stored && version >= PERSONAL_IDS_SINCE {
+        let outcome = match self.is_stored && Version(version).has_personal_request_ids() {
             true => self.outcome.map(|answer| Answer::Repeated(answer.into())),
             false => self.outcome,
         };
@@ -66,7 +66,7 @@ pub fn step(
         time_ms,
         position: head.position + 1,
         term: point.term,
-        version: stamp.version,
+        version: Version(stamp.version),
         limits: stamp.limits,
         origin: &command.origin,
     };
@@ -87,7 +87,7 @@ pub fn step(
     };
     let admitted = match &session {
         Some(session)
-            if stamp.version >= incomplete::SINCE && rows.is_alive(&**session, time_ms)? =>
+            if context.version.protects_imports() && rows.is_alive(&**session, time_ms)? =>
         {
             check_import(incomplete::import_id(session), command)
         }
@@ -213,7 +213,7 @@ fn find_answer(
     };
     match find(request_id)? {
         // The request may have run with its personal id, because of an answer that has been deleted since.
-        None if context.version >= PERSONAL_IDS_SINCE && answers.epoch >= 2 => {
+        None if context.version.has_personal_request_ids() && answers.epoch >= 2 => {
             find(&command.origin.personal_request_id())
         }
         answer => Ok(answer),

@@ -26,77 +26,94 @@ use std::ops::RangeInclusive;
 
 use crate::Limits;
 
-/// The versions that this build supports.
-pub const VERSIONS: RangeInclusive<u32> = 1..=17;
+/// The versions with which a cluster of this build can run. Older ones only occur in stored entries, see [`Version`].
+pub const VERSIONS: RangeInclusive<u32> = 16..=17;
 
 /// The first version whose log can have removed events.
 pub const REMOVALS_SINCE: u32 = 17;
 
-/// The highest version to which a cluster moves by itself. The next one would only lock earlier releases out.
+/// The highest version to which a cluster moves by itself.
 pub const AUTOMATIC_VERSION_MAX: u32 = 16;
 
-/// The first version with commits and with variables of type [`ANY`](crate::types::ANY).
-pub const COMMITS_SINCE: u32 = 4;
+/// The version that decides a command, with a predicate for each decision that has changed.
+///
+/// No leader proposes a version below [`VERSIONS`], but the Raft log of an old data directory can still have such
+/// entries, which some nodes have applied and others haven't. Deciding those by today's rules would split the hash chain,
+/// so every predicate stays. Replaying events needs none of them.
+#[derive(Clone, Copy, Debug)]
+pub struct Version(pub u32);
 
-/// The first version in which lists can drop their oldest items.
-pub const TRIMS_SINCE: u32 = 7;
+impl Version {
+    /// Ids of new sessions must not contain control characters.
+    pub(crate) fn checks_session_ids(self) -> bool {
+        self.0 >= 2
+    }
 
-/// The first version in which commits can be chained.
-pub const CHAINS_SINCE: u32 = 8;
+    /// The size of rows is limited, and replaced values count towards the work of a batch.
+    pub(crate) fn limits_row_sizes(self) -> bool {
+        self.0 >= 3
+    }
 
-/// The first version with jobs.
-pub const JOBS_SINCE: u32 = 9;
+    /// Ids of optimizations are short and printable.
+    pub(crate) fn has_printable_optimization_ids(self) -> bool {
+        self.0 >= 3
+    }
 
-/// The first version in which lost jobs back off, jobs remember their submitter, and serial guesses can be released.
-pub const ISOLATION_SINCE: u32 = 10;
+    /// Anybody may replace access rules that only name callers who cannot exist.
+    pub(crate) fn frees_orphaned_variables(self) -> bool {
+        self.0 >= 3
+    }
 
-/// The first version with rate limits, steps, and attempts that are postponed without a retry.
-pub const PACING_SINCE: u32 = 11;
+    /// A registration can give the type [`ANY`](crate::types::ANY) to an existing variable, or take it away.
+    pub(crate) fn has_any_type(self) -> bool {
+        self.0 >= 4
+    }
 
-/// The first version in which jobs can wait for a variable.
-pub(crate) const WAITS_SINCE: u32 = 12;
+    /// Incomplete imports refuse other requests, and can be replaced.
+    pub(crate) fn protects_imports(self) -> bool {
+        self.0 >= 7
+    }
 
-/// The first version with workflows.
-pub const WORKFLOWS_SINCE: u32 = 13;
+    /// A request id belongs to one principal.
+    pub(crate) fn has_personal_request_ids(self) -> bool {
+        self.0 >= 7
+    }
 
-/// The first version in which a retry can cut a journal.
-pub const CUTS_SINCE: u32 = 14;
+    /// Commands about jobs are accepted, and requests of ended attempts are refused.
+    pub(crate) fn has_jobs(self) -> bool {
+        self.0 >= 9
+    }
 
-/// The first version in which an outage extends a deadline only once, and by at most [`Limits::outage_grace_max_ms`].
-pub const EXTENSIONS_SINCE: u32 = 15;
+    /// Lost jobs back off, and `retries` raises their limit.
+    pub(crate) fn backs_off_lost_jobs(self) -> bool {
+        self.0 >= 10
+    }
 
-/// The first version in which a job can start in the log entry that submits it.
-pub const EAGER_STARTS_SINCE: u32 = 13;
+    /// Equal submits have the same user, and a retried job keeps its submitter and its dependencies.
+    pub(crate) fn remembers_submitters(self) -> bool {
+        self.0 >= 10
+    }
 
-/// The first version in which jobs remember their first principal, and questions can exclude it.
-pub(crate) const APPROVALS_SINCE: u32 = 14;
+    /// An attempt can be postponed without using a retry.
+    pub(crate) fn postpones_attempts(self) -> bool {
+        self.0 >= 11
+    }
 
-/// The first version whose nodes all know digests that ignore how JSON is spelled. No decision depends on this.
-pub const VALUE_DIGESTS_SINCE: u32 = 10;
+    /// A journal can have cuts.
+    pub(crate) fn has_cuts(self) -> bool {
+        self.0 >= 14
+    }
 
-/// The first version whose nodes all know the pool setting `schedules`. No decision depends on this.
-pub const SCHEDULES_SINCE: u32 = 15;
+    /// Jobs remember their first principal, and questions can exclude that principal.
+    pub(crate) fn remembers_first_principals(self) -> bool {
+        self.0 >= 14
+    }
 
-/// The first version whose nodes all know the pool setting `queue_bytes_max`. No decision depends on this.
-pub const QUEUE_BYTES_SINCE: u32 = 16;
-
-/// The same for `served_by`.
-pub const FLEETS_SINCE: u32 = 16;
-
-/// The same for `affinity = "none"`.
-pub const NO_AFFINITY_SINCE: u32 = 16;
-
-/// The first version with releases.
-pub const RELEASES_SINCE: u32 = 11;
-
-/// The first version whose nodes all split a [`WorkerLabel`](crate::WorkerLabel).
-pub const CODE_SINCE: u32 = 11;
-
-/// The first version in which a job can be asked to stop.
-pub(crate) const STOPS_SINCE: u32 = 11;
-
-/// The first version in which a request id belongs to one principal.
-pub(crate) const PERSONAL_IDS_SINCE: u32 = 7;
+    /// An outage extends a deadline only once, and by at most [`Limits::outage_grace_max_ms`].
+    pub(crate) fn caps_outage_grace(self) -> bool {
+        self.0 >= 15
+    }
+}
 
 /// The values that the leader adds to a proposal for all its commands.
 #[derive(Clone, Copy, Debug)]

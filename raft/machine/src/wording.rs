@@ -1,7 +1,7 @@
 //! The only code that takes the text of an error apart.
 //!
 //! The text is a message, perhaps followed by `; hint: ` and a hint. New errors carry their [`Details`] as data. But a
-//! stored rejection has only its kind and its text, and older nodes do not send the details.
+//! stored rejection has only its kind and its text.
 
 pub use crate::details::MissingObject;
 use crate::details::{Details, Reason, limit_names};
@@ -148,7 +148,7 @@ impl Rejection {
         )
     }
 
-    /// Its details. Only if it was stored, or comes from an older node, they are taken from the text.
+    /// Its details. Those of a stored rejection are taken from its text.
     pub fn details(&self) -> Details {
         self.known_details.unwrap_or_else(|| {
             let (kind, text) = (self.kind, self.message.as_str());
@@ -196,7 +196,7 @@ impl Rejection {
     }
 }
 
-/// The reason for which older nodes name a limit.
+/// The reason of a stored rejection that names a limit.
 fn reason_of_limit(limit: &str) -> Option<Reason> {
     Some(match limit {
         "ttl_max_ms" => return None,
@@ -226,7 +226,7 @@ pub fn outage_hint(extended: u64) -> String {
     )
 }
 
-/// The prefix of an archive's problem if only its bases fail. Leaders of earlier releases report nothing but this text.
+/// The prefix of an archive's problem if only its bases fail. The status has only this text.
 pub const NO_BASE: &str = "no base can be made, so restores and audits replay more events";
 
 /// Whether a job's reason says that its rate limit is holding it back.

@@ -130,7 +130,7 @@ fn every_command_can_be_applied() {
         }
         let proposal = Proposal {
             time_ms: 1_700_000_000_000 + 1_000 * index,
-            version: random.random_range(VERSIONS),
+            version: random.random_range(1..=*VERSIONS.end()),
             limits,
             commands: vec![command],
         };

@@ -157,7 +157,14 @@ fn golden_segment_indexes() {
 fn golden_payloads() {
     // Later commands have files of their own.
     let mut first = proposal();
-    first.commands.retain(|command| command.body.since() < 3);
+    let first_names = Body::NAMES
+        .split(|name| *name == "HoldCallKey")
+        .next()
+        .unwrap();
+    first.commands.retain(|command| {
+        let text = format!("{:?}", command.body);
+        first_names.contains(&text.split('(').next().unwrap())
+    });
     let with_limit_list = |version| {
         EntryPayload::Proposal(Proposal {
             version,

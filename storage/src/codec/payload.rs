@@ -10,7 +10,8 @@ use crate::records::{EntryPayload, MembershipRecord};
 
 /// Name of a payload in errors.
 const NAME: &str = <()>::NAME;
-/// Version of the state machine from which limits are stored as a list.
+/// Version of the state machine from which limits are stored as a list. The Raft logs of old data directories have
+/// entries of lower versions, and a follower that catches up must get them in the same format.
 const LISTS_SINCE: u32 = 3;
 
 /// The kind of content in a payload.

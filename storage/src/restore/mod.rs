@@ -18,9 +18,8 @@ use std::io;
 use std::path::PathBuf;
 
 use snakepit_machine::{
-    AUTOMATIC_VERSION_MAX, Body, Cause, EXTENSIONS_SINCE, EndRollout, Event, JOBS_SINCE, PauseJobs,
-    Payload, RELEASES_SINCE, REMOVALS_SINCE, Removal, RemovePool, RestoreCluster, RolloutOutcome,
-    Row, RowKey, RowsExt as _, SCHEDULES_SINCE, json, stored,
+    AUTOMATIC_VERSION_MAX, Body, Cause, EndRollout, Event, PauseJobs, Payload, REMOVALS_SINCE,
+    Removal, RemovePool, RolloutOutcome, RowsExt as _, json, stored,
 };
 
 pub use self::founding::{Founding, Step};
@@ -39,7 +38,7 @@ use crate::log_store::LogStore;
 use crate::records::{EntryPayload, NodeAddress};
 use crate::removal::Scope;
 use crate::replay::decode;
-use crate::state_store::{DROPS_SINCE, StateStore};
+use crate::state_store::StateStore;
 use crate::traits::StateStorage as _;
 
 /// Number of events that are written at once.
@@ -157,14 +156,12 @@ pub fn restore(
     options: RestoreOptions,
     on_step: OnStep<'_>,
 ) -> io::Result<Restored> {
-    let needed = Body::RestoreCluster(RestoreCluster::default()).since();
-    check_version(node, needed, "a restored cluster")?;
     if let RestoreSource::Nodes(nodes) = source {
         nodes.check_commits()?;
         nodes.check_target(&node.dir)?;
     }
     if let Some(scope) = &options.remove {
-        check_version(node, REMOVALS_SINCE, "a cluster with removed events")?;
+        check_allows_removals(node)?;
         rewrite::check(source, scope)?;
     }
     let _lock = DataLock::acquire(&node.dir)?;
@@ -198,15 +195,7 @@ fn attempt(
     let state = StateStore::open(&node.dir)?;
     on_step(reason.map_or(Step::Opened, Step::Damaged), &state)?;
     let mut replay = |state: &StateStore, on_step: OnStep<'_>| {
-        replay(
-            source,
-            node,
-            options,
-            (last, damage),
-            &earlier,
-            state,
-            on_step,
-        )
+        replay(source, options, (last, damage), &earlier, state, on_step)
     };
     let (mut restored, mut base, mut later) = match &options.remove {
         None => replay(&state, on_step)?,
@@ -221,17 +210,8 @@ fn attempt(
     };
     let mut machine_version = node.machine_version.min(AUTOMATIC_VERSION_MAX);
     if !restored.removals.is_empty() {
-        check_version(node, REMOVALS_SINCE, "a cluster with removed events")?;
+        check_allows_removals(node)?;
         machine_version = machine_version.max(REMOVALS_SINCE);
-    }
-    if has_jobs(&state)? {
-        check_version(node, JOBS_SINCE, "a cluster with jobs")?;
-    }
-    if state.row(&RowKey::Releases)?.is_some() {
-        check_version(node, RELEASES_SINCE, "a cluster with releases")?;
-    }
-    if matches!(state.row(&RowKey::OutageEnd)?, Some(Row::Outages(_))) {
-        check_version(node, EXTENSIONS_SINCE, "a cluster with extended deadlines")?;
     }
     on_step(Step::LogApplied, &state)?;
     let head = state.head();
@@ -243,9 +223,6 @@ fn attempt(
         restored.removed_pools = pools.map(|pool| pool.name).collect();
     } else {
         restored.schedules = count_schedules(&state)?;
-    }
-    if restored.schedules > 0 {
-        check_version(node, SCHEDULES_SINCE, "a cluster with schedules")?;
     }
     restored.left_out = source.position() - last;
     if let Some(Moment::TimeMs(time_ms)) = options.until {
@@ -295,7 +272,6 @@ fn attempt(
 /// Fill an empty state with the source, up to the position `last`. Also returns the base at which it began.
 fn replay(
     source: &RestoreSource,
-    node: &FirstNode,
     options: &RestoreOptions,
     (last, damage): (u64, &mut Damage),
     removals: &[Removal],
@@ -304,8 +280,7 @@ fn replay(
 ) -> io::Result<(Restored, Option<Header>, Later)> {
     let (mut restored, mut base) = (Restored::default(), None);
     restored.removals = removals.to_vec();
-    let leaves_events =
-        options.leaves_events && options.remove.is_none() && node.machine_version >= DROPS_SINCE;
+    let leaves_events = options.leaves_events && options.remove.is_none();
     if let RestoreSource::Nodes(nodes) = source
         && leaves_events
         && last == nodes.position()
@@ -318,7 +293,6 @@ fn replay(
         (restored.base, restored.lost) = (state.head().position, backup.first() - 1);
     }
     if state.dropped() > 0 {
-        check_version(node, DROPS_SINCE, "a cluster with dropped events")?;
         restored.gaps = std::mem::take(&mut damage.gaps);
         if restored.lost == 0 || !restored.gaps.is_empty() {
             restored.in_archive = state.dropped();
@@ -335,12 +309,12 @@ fn replay(
     Ok((restored, base, later))
 }
 
-fn check_version(node: &FirstNode, needed: u32, cluster: &str) -> io::Result<()> {
-    if node.machine_version >= needed {
+fn check_allows_removals(node: &FirstNode) -> io::Result<()> {
+    if node.machine_version >= REMOVALS_SINCE {
         return Ok(());
     }
     Err(invalid_input(format_args!(
-        "{cluster} uses version {needed} of the state machine, but the node may only use version {}; \
+        "a cluster with removed events uses version {REMOVALS_SINCE} of the state machine, but the node may only use version {}; \
          hint: raise raft.machine_version_max",
         node.machine_version
     )))
@@ -505,10 +479,4 @@ fn count_schedules(state: &StateStore) -> io::Result<u64> {
         Some(settings["schedules"].as_object()?.len() as u64)
     });
     Ok(counts.sum())
-}
-
-/// Whether the state has rows of jobs. Nodes that only know earlier versions must not get them.
-fn has_jobs(state: &StateStore) -> io::Result<bool> {
-    let ended = state.with_view(|view| view.ended_jobs(None, None)?.next().transpose())?;
-    Ok(ended.is_some() || count_open_jobs(state)? > 0 || state.row(&RowKey::Pauses)?.is_some())
 }

@@ -18,8 +18,6 @@ use crate::file_store::{Opener, Store};
 use crate::fold::NewEvent;
 use crate::segment::{IndexFile, IndexName, Loss};
 
-/// The first version of the state machine whose nodes all can read a snapshot with dropped events.
-pub(crate) const DROPS_SINCE: u32 = 11;
 /// Maximum number of index files that are read at the same time.
 const READERS_MAX: usize = 16;
 
@@ -140,11 +138,6 @@ impl StateStore {
             let old = recorded_url(&db)?;
             return Err(io::Error::other(format!(
                 "archive.url is not set, but the events up to {dropped} are only in {old}; hint: set it again, and keep that archive"
-            )));
-        }
-        if head.machine_version < DROPS_SINCE {
-            return Err(io::Error::other(format!(
-                "dropping events needs version {DROPS_SINCE} of the state machine; hint: upgrade all nodes"
             )));
         }
         let listed = Listed::read(&db, &url, head.position, is_stopped)?;

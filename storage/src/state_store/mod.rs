@@ -46,7 +46,6 @@ pub use self::archive::{ArchivedSegment, SEGMENT_BYTES_MAX, SEGMENT_EVENTS_MAX, 
 pub(crate) use self::base::ScratchRows;
 use self::configs::SessionConfigs;
 use self::db::StateDb;
-pub(crate) use self::dropping::DROPS_SINCE;
 use self::generation::Generation;
 pub use self::job_index::JobIndex;
 pub use self::lists::{EarlierList, ListCursor};

@@ -5,7 +5,6 @@ use std::io;
 use rocksdb::{Direction, ErrorKind, IteratorMode, PrefixRange, ReadOptions, ReadTier, WriteBatch};
 use snakepit_machine::{
     Answer, Event, MemoryRows, Row, RowKey, RowPrefix, Rows, RowsError, RowsExt as _, RowsMut,
-    TRIMS_SINCE,
 };
 
 use super::db::StateDb;
@@ -291,8 +290,6 @@ pub(super) struct PendingPoint {
     /// Position of the session's last event.
     position: u64,
     bytes_max: u64,
-    /// Whether it contains the items of lists. Earlier releases need them, and can get the point in a snapshot.
-    has_items: bool,
 }
 
 pub(super) fn pending_points(effects: &Effects) -> Vec<PendingPoint> {
@@ -310,7 +307,6 @@ pub(super) fn pending_points(effects: &Effects) -> Vec<PendingPoint> {
             session_id: event.session_id.clone(),
             position,
             bytes_max: point_bytes_max(event.revision),
-            has_items: effects.applied.machine_version < TRIMS_SINCE,
         });
     }
     points
@@ -379,8 +375,7 @@ fn encode_point(db: &StateDb, point: &PendingPoint, tier: ReadTier) -> io::Resul
         RowPrefix::Programs(session_id.into()),
         RowPrefix::Tools(session_id.into()),
     ];
-    let lists = point.has_items.then(|| RowPrefix::Lists(session_id.into()));
-    for prefix in prefixes.into_iter().chain(lists) {
+    for prefix in prefixes {
         let (column, start) = keys::row_prefix(&prefix)?;
         let mut options = options();
         options.set_iterate_range(PrefixRange(start.clone()));

@@ -388,13 +388,6 @@ fn nothing_is_dropped_without_an_intact_copy() {
         }
     }
     assert_eq!(node.drop_through(u64::MAX).unwrap(), indexed);
-
-    // Earlier releases could not read its snapshots.
-    let old = Node::of_version(10);
-    old.write(SEED, ENTRIES);
-    old.upload(&old.folder(), 20_000);
-    let error = old.drop_through(u64::MAX).unwrap_err();
-    assert!(error.to_string().contains("upgrade all nodes"), "{error}");
 }
 
 #[test]

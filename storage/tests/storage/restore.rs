@@ -7,8 +7,8 @@ use crate::losses::{shorten, wal};
 use crate::suite::jobs::{at_latest_version, cancel, job, submit};
 use crate::suite::{apply, command, create, history, id, members, put_pool, wait};
 use snakepit_machine::{
-    Body, EraseSubject, JOBS_SINCE, JobRows as _, Payload, PutSubject, PutUser, RemoveUser,
-    RowsExt as _, VERSIONS,
+    Body, EraseSubject, JobRows as _, Payload, PutSubject, PutUser, RemoveUser, RowsExt as _,
+    VERSIONS,
 };
 use snakepit_storage::codec::keys::RowColumn;
 use snakepit_storage::identity::IdentityError;
@@ -415,21 +415,4 @@ fn a_restore_pauses_jobs_only_if_some_are_open() {
         let first = state.rows().job("a", "first").unwrap().unwrap();
         assert_eq!(first.state().is_open(), open_jobs > 0);
     }
-}
-
-#[test]
-fn jobs_are_not_restored_to_a_node_with_an_earlier_version() {
-    let old = killed_with_jobs(vec![
-        submit("a", vec![job("first")]),
-        cancel("a", &["first"]),
-    ]);
-    let dir = tempfile::tempdir().unwrap();
-    let node = FirstNode {
-        machine_version: JOBS_SINCE - 1,
-        ..first_node(dir.path())
-    };
-    let options = RestoreOptions::default();
-    let error = restore(&open(&old), &node, options, &mut |_, _| Ok(())).unwrap_err();
-    let error = error.to_string();
-    assert!(error.contains("raise raft.machine_version_max"), "{error}");
 }

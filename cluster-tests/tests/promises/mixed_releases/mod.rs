@@ -6,6 +6,7 @@
 mod clients;
 mod consensus;
 mod external_workers;
+mod old_members;
 mod workflows;
 
 use std::fs;

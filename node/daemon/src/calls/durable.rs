@@ -21,8 +21,7 @@ use crate::dispatch::journal::start_request_id;
 use crate::failure::Failure;
 use crate::jobs::{STREAMED_KEY, call_to_submit};
 use crate::replica::events::event_at;
-use crate::replica::supports_value_digests;
-use crate::request::{JOBS_PREFIX, RequestContext};
+use crate::request::{JOBS_PREFIX, RequestContext, stored_or_current};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
@@ -173,26 +172,20 @@ impl Router {
             let parts: [&[u8]; 4] = [b"request", principal.as_bytes(), id.as_bytes(), &digest];
             Ok::<_, Failure>(stable_hash(&parts))
         };
-        // Older releases derive the name from the JSON text as it was sent. Use that name if such a job exists or the
-        // cluster isn't upgraded yet. Otherwise, derive it from the canonical JSON.
         let text_digest_name = job_name_for(&normalized).await?;
-        if self.has_job(call, session_id, &text_digest_name)?
-            || !supports_value_digests(&self.replica, context).await
-        {
-            return Ok(Some(text_digest_name));
-        }
         canonical::rewrite(normalized.parameters.values_mut());
         canonical::rewrite(normalized.parameters_if_declared.values_mut());
-        let value_digest_name = job_name_for(&normalized).await?;
-        // If the call was accepted without a barrier, this node may not have an earlier attempt's job yet. Catch up,
-        // and look for it again.
-        if value_digest_name != text_digest_name && call.read_index == 0 && !session_id.is_empty() {
-            self.replica.barrier(context).await?;
-            if self.has_job(call, session_id, &text_digest_name)? {
-                return Ok(Some(text_digest_name));
+        let name = job_name_for(&normalized).await?;
+        let exists = |name: String| async move {
+            // If the call was accepted without a barrier, this node may not have an earlier attempt's job yet.
+            if call.read_index == 0 && !session_id.is_empty() {
+                self.replica.barrier(context).await?;
             }
-        }
-        Ok(Some(value_digest_name))
+            self.has_job(call, session_id, &name)
+        };
+        Ok(Some(
+            stored_or_current(name, [text_digest_name], exists).await?,
+        ))
     }
 }
 

@@ -80,7 +80,7 @@ impl Router {
                 journal,
                 may_be_durable,
             } => {
-                call.atomic = self.transactions.can_commit(&call).await?;
+                call.atomic = !call.session_id().is_empty();
                 if call.idempotency_key.is_empty() {
                     self.run_journaled(call, journal).await?
                 } else {

@@ -98,7 +98,7 @@ impl BackwardScan {
             Payload::CallStarted(start) => {
                 // Job attempts never appear here, because they log no `CallStarted` event; the runner and the leader's
                 // sweeper end them. Skip a call that has ended, and one whose start doesn't name the call as its cause.
-                // Earlier releases didn't set `cause.call_id`. Leave their calls alone, so their sessions gain no events.
+                // Starts in old logs lack `cause.call_id`. Leave those calls alone, so their sessions gain no events.
                 if self.ended.remove(&start.call_id) || event.cause.call_id != start.call_id {
                     return;
                 }

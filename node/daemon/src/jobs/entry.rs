@@ -1,4 +1,4 @@
-//! Decodes the entries of a journal, including those of earlier workers. No other module compares their kinds, operations or
+//! Decodes the entries of a journal, including the forms in old journals. No other module compares their kinds, operations or
 //! outcomes as text, or reads their `state`.
 
 use std::collections::BTreeMap;
@@ -95,7 +95,7 @@ pub(super) struct Entry {
 struct WorkerState {
     key: String,
     is_cancelled: bool,
-    /// The ids of the jobs that a request names. Workers before 0.9.0 don't record them.
+    /// The ids of the jobs that a request names. Old journals lack them.
     jobs: Option<Vec<String>>,
     /// Only the program's own steps have these.
     digests: Option<IgnoredAny>,
@@ -229,7 +229,7 @@ fn reports_failure(kind: Kind, name: &str, response: &[u8]) -> bool {
     }
 }
 
-/// The jobs that a request of an earlier worker names, and whether those are all. Only intact names count.
+/// The jobs that a request names in an old journal, which has only a preview, and whether those are all. Only intact names count.
 fn jobs_in_preview(kind: Kind, name: &str, preview: &[u8], own: &str) -> (Vec<String>, bool) {
     let field = match (kind, name) {
         (Kind::Session, "status") | (Kind::Step, "stop" | "retry") => Some("name"),

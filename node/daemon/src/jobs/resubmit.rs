@@ -7,9 +7,9 @@ use std::sync::Arc;
 use snakepit_client::risky_retry_refusal;
 use snakepit_keys::Key;
 use snakepit_machine::{
-    Body, CUTS_SINCE, CutJournal, ID_BYTES_MAX, ISOLATION_SINCE, JobPlace, JobRow, JobRows as _,
-    JobState, Rejection, RejectionKind, Replace, SERIAL_GUESS, SubmitJob, UnblockJob, WorkflowRow,
-    check_job_name, submit_digest,
+    Body, CutJournal, ID_BYTES_MAX, JobPlace, JobRow, JobRows as _, JobState, Rejection,
+    RejectionKind, Replace, SERIAL_GUESS, SubmitJob, UnblockJob, WorkflowRow, check_job_name,
+    submit_digest,
 };
 use snakepit_proto::session::{RerunJobRequest, RetryPlan};
 use snakepit_schedule::{cron, current_tool, is_scheduled};
@@ -140,17 +140,9 @@ impl Jobs {
         }
         let key = self.key_unless_erased(context, &job).await?;
         let (row, from_step) = (job.clone(), request.from_step.clone());
-        let mut cut = replica
+        let cut = replica
             .read_view(move |state, rows| find_cut(state, rows, &row, &from_step, key.as_deref()))
             .await?;
-        if cut.is_some() && !replica.supports(context, session_id, CUTS_SINCE).await {
-            if !request.from_step.is_empty() {
-                return Err(Failure::Refused(
-                    "a retry from a step needs release 0.7.0 on all nodes; hint: finish the upgrade, then retry".into(),
-                ));
-            }
-            cut = None;
-        }
         if cut.is_none() {
             check_can_retry(&job)?;
         }
@@ -181,7 +173,6 @@ impl Jobs {
         };
         let (index, _) = match (cut, resubmit) {
             (Some(cut), resubmit) => {
-                // Workers of 0.6.0 need this line too, to block on the entry instead of failing the job.
                 let state =
                     format!("{{\"time_ms\":{}}}\n", self.now_ms(context).await?).into_bytes();
                 let body = Body::CutJournal(CutJournal {
@@ -250,11 +241,7 @@ impl Jobs {
                 text => cron::next_run_ms(text, now_ms).map_err(Failure::Invalid)?,
             },
             cron: submitted.cron,
-            // Older state machine versions reject the retry if one of these dependencies has been pruned.
-            when_ended: match replica.machine_version() {
-                ISOLATION_SINCE.. => submitted.when_ended,
-                _ => Vec::new(),
-            },
+            when_ended: submitted.when_ended,
             ..template
         })
     }

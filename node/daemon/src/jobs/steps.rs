@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use snakepit_machine::{
-    AttemptRow, Body, JobRows as _, OPEN_EPOCH, PACING_SINCE, Payload, PutStep, Rejection,
-    attempt_of,
+    AttemptRow, Body, JobRows as _, OPEN_EPOCH, Payload, PutStep, Rejection, attempt_of,
 };
 use snakepit_proto::session::{PutStepRequest, StepResult};
 
@@ -87,12 +86,6 @@ impl Jobs {
             return Err(Failure::Refused(
                 "only a running job has steps; hint: send this request from its tool".into(),
             ));
-        }
-        // Fail before the step runs, rather than waste work on a result that can't be stored.
-        if self.replica.machine_version() < PACING_SINCE {
-            return Err(Failure::Refused(format!(
-                "steps need version {PACING_SINCE} of the state machine; hint: upgrade all nodes"
-            )));
         }
         let attempt = self.replica.state.rows().attempt(call_id)?;
         Ok(attempt.ok_or_else(|| Rejection::fenced(call_id))?)

@@ -9,9 +9,9 @@ use snakepit_client::JobId;
 use snakepit_json::{READS_JSON, canonical};
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
-    Answer, Body, CALL_EXTRA_BYTES_MAX, Commit, CommitJobs, CreateSession, ISOLATION_SINCE,
-    JobOptions, JobRows as _, Origin, Reason, Rejection, Replace, RowsExt as _, SERIAL_GUESS,
-    SubmitJob, attempt_of, check_job_name, submit_digest,
+    Answer, Body, CALL_EXTRA_BYTES_MAX, Commit, CommitJobs, CreateSession, JobOptions,
+    JobRows as _, Origin, Reason, Rejection, Replace, RowsExt as _, SERIAL_GUESS, SubmitJob,
+    attempt_of, check_job_name, submit_digest,
 };
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
@@ -21,8 +21,7 @@ use snakepit_schedule::cron;
 use super::Jobs;
 use super::permissions::session_id_taken_error;
 use crate::failure::{Failure, request_id_reused};
-use crate::replica::supports_value_digests;
-use crate::request::{JOBS_CONFIG, RequestContext, has_jobs_config};
+use crate::request::{JOBS_CONFIG, RequestContext, has_jobs_config, stored_or_current};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
@@ -120,7 +119,6 @@ impl Jobs {
         context: &RequestContext,
         session_id: &str,
     ) -> Result<(), Failure> {
-        self.replica.check_supports_jobs(context).await?;
         let limits = &self.replica.settings.limits;
         let body = Body::CreateSession(CreateSession {
             session_id: session_id.to_owned(),
@@ -267,7 +265,7 @@ impl Jobs {
         ResolvedSubmit { mut submit, serial }: ResolvedSubmit,
         mut job: SubmitJob,
         now_ms: u64,
-    ) -> Result<(SubmitJob, AlternativeDigests), Failure> {
+    ) -> Result<(SubmitJob, TextDigests), Failure> {
         let limits = &self.replica.settings.limits;
         check_job_name(&submit.name)?;
         check_times(&submit, limits.ttl_max_ms)?;
@@ -276,9 +274,7 @@ impl Jobs {
         let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE].into_iter();
         job.metadata
             .extend(ids.filter_map(|key| submit.metadata.remove_entry(key)));
-        // Only mark the job as provisionally serial if the cluster supports that. Older versions of the state machine
-        // would derive different rows from the marker.
-        if serial == Serial::Provisional && self.replica.machine_version() >= ISOLATION_SINCE {
+        if serial == Serial::Provisional {
             job.metadata.insert(SERIAL_GUESS.to_owned(), String::new());
         }
         let streamed = submit.metadata.remove_entry(STREAMED_KEY);
@@ -305,14 +301,14 @@ impl Jobs {
             false => Replace::Never,
         };
         let mut arguments = request.encode_to_vec();
-        // Older clients don't send the dtypes of nested arrays, but their submits must still match those of newer ones.
+        // Only some clients send the dtypes of nested arrays, but equal submits of all clients must match.
         request
             .metadata
             .retain(|key, _| !key.starts_with("dtypes:"));
         let without_dtypes = request.encode_to_vec();
         canonical::rewrite(request.parameters.values_mut());
         let encodings = [&arguments, &without_dtypes, &request.encode_to_vec()];
-        let [digest, without_dtypes, by_value] = encodings.map(|arguments| {
+        let [as_sent, without_dtypes, digest] = encodings.map(|arguments| {
             let digest = digest(arguments, &submit);
             match submit.cron.is_empty() {
                 true => digest,
@@ -345,11 +341,7 @@ impl Jobs {
             cron: submit.cron,
             ..job
         };
-        let alternatives = AlternativeDigests {
-            without_dtypes,
-            by_value,
-        };
-        Ok((job, alternatives))
+        Ok((job, [as_sent, without_dtypes]))
     }
 }
 
@@ -381,51 +373,37 @@ pub(super) fn submit_command(session_id: &str, submit: Vec<SubmitJob>) -> Commit
     }
 }
 
-/// Alternatives to the text digest, which hashes the arguments exactly as sent and is the same in all releases.
-/// `without_dtypes` ignores the dtypes of arrays. `by_value`, the *value digest*, also ignores how the JSON is
-/// formatted.
-struct AlternativeDigests {
-    without_dtypes: Vec<u8>,
-    by_value: Vec<u8>,
-}
+/// The former digests of a submit, see `request::former_ids`.
+type TextDigests = [Vec<u8>; 2];
 
-/// Switches jobs to their value digests once the cluster supports them. If an older release already stored the same job
-/// under a text digest, the job keeps that one.
+/// Gives each job its text digest if the same job is already stored under that one.
 async fn choose_digests(
     job_service: &Jobs,
     context: &RequestContext,
     session_id: &str,
-    mut jobs: Vec<(SubmitJob, AlternativeDigests)>,
+    jobs: Vec<(SubmitJob, TextDigests)>,
 ) -> Result<Vec<SubmitJob>, Failure> {
     let replica = &*job_service.replica;
-    let differs =
-        |(job, alternatives): &(SubmitJob, AlternativeDigests)| job.digest != alternatives.by_value;
-    if jobs.iter().any(differs) && supports_value_digests(replica, context).await {
-        let storage_session_id = match session_id {
-            "" => job_service.resolve_session(context, "").await?,
-            id => id.to_owned(),
-        };
-        for (job, alternatives) in &mut jobs {
-            let text_digests = [
-                take(&mut job.digest),
-                take(&mut alternatives.without_dtypes),
-            ];
-            job.digest = take(&mut alternatives.by_value);
-            let Some(existing_job) = replica.state.rows().job(&storage_session_id, &job.name)?
-            else {
-                continue;
-            };
-            for text_digest in text_digests {
-                let logged_digest = replica
-                    .digest_as_logged(context, &storage_session_id, text_digest.clone())
-                    .await?;
-                if submit_digest(&existing_job.digest) == logged_digest {
-                    job.digest = text_digest;
-                }
-            }
-        }
+    let differs = |(job, former): &(SubmitJob, TextDigests)| job.digest != former[0];
+    if !jobs.iter().any(differs) {
+        return Ok(jobs.into_iter().map(|(job, _)| job).collect());
     }
-    Ok(jobs.into_iter().map(|(job, _)| job).collect())
+    let session_id = &match session_id {
+        "" => job_service.resolve_session(context, "").await?,
+        id => id.to_owned(),
+    };
+    let mut chosen = Vec::with_capacity(jobs.len());
+    for (mut job, former) in jobs {
+        if let Some(existing) = &replica.state.rows().job(session_id, &job.name)? {
+            let is_stored = |digest| async move {
+                let logged = replica.digest_as_logged(context, session_id, digest);
+                Ok(submit_digest(&existing.digest) == logged.await?)
+            };
+            job.digest = stored_or_current(job.digest, former, is_stored).await?;
+        }
+        chosen.push(job);
+    }
+    Ok(chosen)
 }
 
 /// Fails if a job's arguments are too large for the log.

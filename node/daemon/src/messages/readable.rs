@@ -37,7 +37,7 @@ pub(crate) struct EncodedValue {
     pub any: Any,
     /// Its binary payload, or empty.
     pub payload: Vec<u8>,
-    /// The variable's type. Older clients don't know the type `any`, so it is replaced with the value's own type.
+    /// The variable's type. The bridge protocol doesn't have the type `any`, so it is replaced with the value's own type.
     pub type_name: String,
 }
 

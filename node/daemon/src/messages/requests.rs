@@ -74,7 +74,7 @@ pub(crate) fn expected_version(version: i32) -> Result<u64, Failure> {
 pub(crate) fn commit(request: CommitRequest) -> Result<Commit, Failure> {
     if !request.submits.is_empty() {
         return Err(Failure::Invalid(
-            "Commit does not accept jobs, because earlier releases would ignore them; hint: send the request to Jobs.CommitJobs".into(),
+            "Commit does not accept jobs; hint: send the request to Jobs.CommitJobs".into(),
         ));
     }
     let seen = request.seen.into_iter().map(seen);

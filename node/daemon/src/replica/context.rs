@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::quota::QuotaPermit;
 use crate::request::{
     Permission, RequestContext, RequestOptions, Requester, ResponseReads, VerifiedUser,
-    all_sessions_denial, call_principal, request_principal,
+    all_sessions_denial, internal_principal, request_principal,
 };
 use crate::telemetry::correlation::CorrelationId;
 
@@ -158,7 +158,7 @@ impl Replica {
         self.check_in_service()?;
         let mut context = self.context_without_admission(RequestOptions::default());
         let origin = Arc::make_mut(&mut context.origin);
-        origin.principal = call_principal(principal, self.user.as_deref());
+        origin.principal = internal_principal(principal, self.user.as_deref());
         Ok(context)
     }
 }

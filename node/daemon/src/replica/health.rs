@@ -89,7 +89,7 @@ impl Replica {
 
     fn unready_standing(&self, status: &GroupStatus) -> Standing {
         let has_lost_leader = self.leader_problem(status).is_some();
-        // The others notice a stall a little later, and nodes of earlier releases never do.
+        // The others notice a stall a little later.
         let is_stalled = self.group.write_problem().is_some_and(|it| it.is_stalled);
         if has_lost_leader && self.peers.have_silent_quorum(&status.voter_sets) {
             Standing::CutOff

@@ -9,7 +9,6 @@
 //! | `prepare`, `oversized` | Validate commands before they are proposed |
 //! | `commits` | Proposes multi-variable commits, and explains their rejections |
 //! | `request_ids`, `job_effects` | Check that a stored answer really belongs to a retried request |
-//! | `machine_version` | Checks which commands the cluster supports |
 //! | `reads` | Barriers, and reads of rows |
 //! | `events`, `versions`, `last_rules` | Read and tail the event log |
 //! | `errors` | Adds the leader's address and expiry details to errors |
@@ -31,7 +30,6 @@ pub(crate) mod job_effects;
 mod key_ledger;
 mod key_sync;
 pub(crate) mod last_rules;
-mod machine_version;
 pub(crate) mod monitor;
 mod oversized;
 mod prepare;
@@ -53,7 +51,8 @@ use snakepit_config::Settings;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_keys::KeyStore;
 use snakepit_machine::{
-    Answer, Body, Command, Limits, Origin, Principal, Rejection, RejectionKind, RowsExt, SessionRow,
+    Answer, Body, Command, Limits, Origin, Principal, Rejection, RejectionKind, RowsExt,
+    SessionRow, VERSIONS,
 };
 use snakepit_pool::ToolCall;
 use snakepit_raft::Group;
@@ -65,7 +64,6 @@ use self::completeness::CompletenessTracker;
 pub use self::disk_space::{DiskSpace, disk_full_error};
 pub use self::integrity::{Integrity, IntegrityStatus};
 use self::job_effects::JobEffect;
-pub(crate) use self::machine_version::supports_value_digests;
 use self::oversized::ScreeningResult;
 pub(crate) use self::sealing::is_sealed;
 pub(crate) use self::subjects::Subjects;
@@ -107,8 +105,6 @@ pub struct Replica {
     health: health::Health,
     /// The highest log index of a write to a sealed session through this node.
     last_sealed_write: AtomicU64,
-    /// When this node last found that the cluster cannot record code identity yet.
-    code_identity_unsupported_at: Mutex<Option<Instant>>,
 }
 
 impl std::fmt::Debug for Replica {
@@ -153,7 +149,6 @@ impl Replica {
             confirmed_read: Mutex::default(),
             health: health::Health::default(),
             last_sealed_write: AtomicU64::new(0),
-            code_identity_unsupported_at: Mutex::new(None),
         })
     }
 
@@ -226,6 +221,11 @@ impl Replica {
         Ok(self.propose(&context, body).await?.1)
     }
 
+    /// The state machine version that decides new commands, as far as this node knows.
+    pub(crate) fn machine_version(&self) -> u32 {
+        self.state.head().machine_version.max(*VERSIONS.start())
+    }
+
     /// Like [`Self::propose`], but overrides the request's origin.
     pub(crate) async fn propose_with_origin(
         &self,
@@ -237,21 +237,9 @@ impl Replica {
         let session_id = body.session_id().to_owned();
         context.check_session(&session_id)?;
         trace_session_id(&session_id);
-        let is_about_jobs = matches!(
-            body,
-            Body::CommitJobs(_) | Body::StopJobs(_) | Body::PauseJobs(_)
-        );
-        if is_about_jobs && self.machine_version() < snakepit_machine::JOBS_SINCE {
-            Box::pin(self.check_supports_jobs(context)).await?;
-        }
         let has_client_request_id =
             !origin.request_id.is_empty() && request_ids::has_client_request_id(&body);
         let mut command = Command { origin, body };
-        if self.machine_version() < snakepit_machine::CODE_SINCE
-            && !Box::pin(self.try_enable_code_identity(context, &command)).await
-        {
-            command.remove_code();
-        }
         let mut retry_copy = None;
         if command.body.fits(&self.limits()) {
             retry_copy = prepare::copy_for_retry(&command, has_client_request_id);

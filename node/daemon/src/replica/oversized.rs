@@ -1,7 +1,9 @@
 //! Keeps oversized commands out of the Raft log. They are run through the state machine locally instead, with the
 //! latest rows and the leader's limits, so that callers get the same outcome as from the log.
 
-use snakepit_machine::{Command, Limits, LogPoint, Overlay, Stamp, step};
+use snakepit_machine::{
+    Body, Command, Limits, LogPoint, Origin, Overlay, Stamp, TouchSession, step,
+};
 use snakepit_raft::{ProposeError, Proposed};
 
 use crate::failure::Failure;
@@ -29,9 +31,14 @@ pub(super) async fn catch_up(
     let barrier = replica.catch_up_for(context).await;
     let time_ms = barrier.map_err(|_| no_leader())?.time_ms;
     if group.leader_limits().is_none() {
-        // Every proposal carries the leader's limits, so a no-op reveals them.
-        let proposed = replica.propose_no_op(deadline).await;
-        let applied = replica.wait_until_applied(context, proposed.map_err(|_| no_leader())?);
+        // Every proposal carries the leader's limits, so a no-op reveals them: refreshing a session without an id.
+        let session_id = String::new();
+        let no_op = Command {
+            origin: Origin::default(),
+            body: Body::TouchSession(TouchSession { session_id }),
+        };
+        let proposed = group.propose(no_op, deadline).await;
+        let applied = replica.wait_until_applied(context, proposed.map_err(|_| no_leader())?.index);
         applied.await.map_err(|_| no_leader())?;
     }
     Ok((time_ms, group.leader_limits()))

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use snakepit_keys::{Key, KeyId, KeyStore};
-use snakepit_machine::{Body, Context, EraseSubject, PutSubject, Rejection, RowsExt as _};
+use snakepit_machine::{Body, Context, EraseSubject, PutSubject, Rejection, RowsExt as _, Version};
 use snakepit_proto::session::EraseSubjectResponse;
 use snakepit_storage::StateStore;
 
@@ -66,7 +66,7 @@ impl Subjects {
                 time_ms: 0,
                 position: 0,
                 term: 0,
-                version: replica.machine_version(),
+                version: Version(replica.machine_version()),
                 limits: &replica.settings.limits.machine_limits(),
                 origin: &context.origin,
             };

@@ -10,6 +10,7 @@
 //! | `principal` | The name that the event log records as the sender |
 //! | `trail` | What the node's log records about denials and exports |
 
+mod former_ids;
 mod options;
 mod principal;
 mod roles;
@@ -27,8 +28,9 @@ use snakepit_raft::Consistency;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::former_ids::stored_or_current;
 pub(crate) use self::options::{RequestOptions, all_sessions_denial};
-pub(crate) use self::principal::{call_principal, request_principal};
+pub(crate) use self::principal::{internal_principal, request_principal};
 pub(crate) use self::roles::{INVITATION_ROLE, Permission, is_allowed, role_names, roles_with};
 pub(crate) use self::trail::Trail;
 pub(crate) use self::user::{

@@ -7,15 +7,14 @@ use super::RequestOptions;
 /// Returns a request's principal. `node_user` is the Unix user who runs the node, if it only serves that user.
 pub(crate) fn request_principal(options: &RequestOptions, node_user: Option<&str>) -> Principal {
     match (&options.call, &options.user) {
-        (Some(call), _) => call_principal(&call.principal, node_user),
+        (Some(call), _) => call.principal.clone(),
         (None, Some(user)) => user.principal(&options.principal),
         (None, None) => declared_principal(&options.principal, node_user),
     }
 }
 
-/// Returns the principal behind a tool call. Older nodes don't say whether they verified it, so this does what they do,
-/// and accepts the node's own Unix user by name.
-pub(crate) fn call_principal(principal: &Principal, node_user: Option<&str>) -> Principal {
+/// Returns the principal of a request that the node makes on somebody's behalf. Some records only have that caller's name.
+pub(crate) fn internal_principal(principal: &Principal, node_user: Option<&str>) -> Principal {
     if principal.verified {
         return principal.clone();
     }
@@ -87,7 +86,6 @@ mod tests {
             ("anybody", others(), None, "ann", "ann (not verified)"),
             ("tool", tool("billing", true), Some("ann"), "bob", "billing"),
             ("tool", tool("bob", false), Some("ann"), "ann", "bob (not verified)"),
-            ("tool of an earlier node", tool("ann", false), Some("ann"), "", "ann"),
         ];
         for (caller, request, node_user, declared, expected) in callers {
             let options = RequestOptions {

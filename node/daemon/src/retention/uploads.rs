@@ -279,7 +279,7 @@ impl Uploads {
                     (round.position, round.keys_copied_ms);
             }
         }
-        // Older releases don't report their key backups, so record the ones that are found in the archive.
+        // An archive can have key backups that were never reported to this cluster.
         let keys = LogBackupRequest {
             keys_copied_ms: round.keys_copied_ms,
             ..LogBackupRequest::default()

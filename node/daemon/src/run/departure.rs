@@ -37,6 +37,7 @@ fn retired_error(settings: &Settings, retired: Result<(), IdentityError>) -> any
 
 /// Waits until a restored cluster has superseded this node's, or the node was removed while offline, and then retires
 /// the data directory. Ignores restores whose rank (precedence) is at most `ignored_rank`: an operator has overridden them.
+/// Also fails, without changing the directory, if this node was upgraded while members that are too old still run.
 pub(crate) async fn wait_for_dismissal(
     node: &Node,
     ignored_rank: u64,
@@ -57,6 +58,7 @@ pub(crate) async fn wait_for_dismissal(
                     which still has the keys of sealed sessions");
                 return Ok(StopReason::Requested);
             }
+            Some(Dismissal::OldMember(reason)) => anyhow::bail!(reason),
             None => tokio::time::sleep(CHECK_INTERVAL).await,
         }
         dismissal = node.replica.group.dismissal(ignored_rank).await;

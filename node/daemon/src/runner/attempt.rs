@@ -208,7 +208,7 @@ impl JobExecutor {
         reservation.stop_workflow().await
     }
 
-    /// Workers check this too, but not those of 0.5.0, which would repeat the job's first step.
+    /// Python workers check this too. A worker without a workflow engine would repeat the job's first step.
     fn has_lost_its_workflow(&self, attempt: &Attempt, reservation: &Reservation) -> bool {
         let (row, tool) = (&attempt.job.row, reservation.provider());
         let workflow = self
@@ -217,7 +217,7 @@ impl JobExecutor {
             .rows()
             .workflow(&row.session_id, &row.name);
         matches!(workflow, Ok(Some(_)))
-            // A fleet has no such workers, and may have others in which the tool still is a workflow.
+            // A fleet may have other workers, in which the tool still is a workflow.
             && tool.kind != PoolKind::Fleet
             && !is_workflow(tool)
     }
@@ -342,7 +342,7 @@ fn stop_for_unreadable_arguments(node: u64, failure: Failure) -> Stop {
 mod tests {
     use super::*;
 
-    /// Earlier releases archived events without pinning those that open jobs need.
+    /// Old data directories have archived events without pins for those that open jobs need.
     #[test]
     fn a_job_whose_arguments_are_in_a_missing_segment_is_blocked() {
         let error = io::Error::new(io::ErrorKind::NotFound, "it is not here; hint: wait");

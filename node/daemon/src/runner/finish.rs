@@ -5,8 +5,7 @@
 
 use prost::Message as _;
 use snakepit_machine::{
-    Body, CommittedCall, EndCall, ISOLATION_SINCE, JobRow, Rejection, RejectionKind,
-    SuspendWorkflow, WaitJob,
+    Body, CommittedCall, EndCall, JobRow, Rejection, RejectionKind, SuspendWorkflow, WaitJob,
 };
 use snakepit_pool::CallError;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
@@ -182,8 +181,7 @@ impl JobExecutor {
         let timeout = CallError::DeadlineExceeded { maybe: true };
         let has_timed_out =
             matches!(&outcome.result, Err(Failure::Call(error)) if *error == timeout);
-        // Older nodes would mistake the report for an exception raised by the tool.
-        if !has_timed_out || self.replica.machine_version() < ISOLATION_SINCE {
+        if !has_timed_out {
             return None;
         }
         let report = outcome.call.job.as_ref()?.timeout_report().await?;

@@ -18,9 +18,7 @@ use snakepit_machine::stored::JobPostponed;
 use snakepit_machine::wording::{
     DISCARDED_AFTER_CONFLICT, is_postponed_by_conflict, with_suspect_group, without_hint,
 };
-use snakepit_machine::{
-    EndAttempt, JobRow, PACING_SINCE, Payload, Postponement, Rejection, RejectionKind,
-};
+use snakepit_machine::{EndAttempt, JobRow, Payload, Postponement, Rejection, RejectionKind};
 use snakepit_pool::CallError;
 use snakepit_raft::{Attempt, Ending, Stop};
 use snakepit_storage::StateStore;
@@ -88,10 +86,7 @@ impl JobExecutor {
             decision.reason.clone_from(reason);
         } else if outcome.is_handed_over {
             (decision.outcome, decision.retry_after_ms) = (EndAttempt::LATER.into(), Some(0));
-        } else if outcome.wants_postponement()
-            && postponement_count < POSTPONEMENTS_MAX
-            && self.replica.machine_version() >= PACING_SINCE
-        {
+        } else if outcome.wants_postponement() && postponement_count < POSTPONEMENTS_MAX {
             let delay_ms = outcome.retry_after_ms(initial_delay_ms, postponement_count);
             decision.retry_after_ms = delay_ms.map(|ms| ms.min(POSTPONED_MS_MAX));
             EndAttempt::LATER.clone_into(&mut decision.outcome);

@@ -72,7 +72,7 @@ pub(crate) async fn change_nodes(
 
 /// Validates a node that is to be added or updated.
 fn validate_newcomer(scope: &Scope, member: Member) -> Result<Newcomer, Failure> {
-    let version = scope.node.replica.state.head().machine_version;
+    let version = scope.node.replica.machine_version();
     if member.machine_version < version {
         return Err(Failure::Refused(format!(
             "node {} runs an earlier release, which does not support version {version} of the state machine; \
@@ -113,7 +113,9 @@ pub(crate) async fn join(scope: Scope, _: JoinRequest) -> Reply<JoinResponse> {
 async fn read_key_file(path: &Path) -> Result<String, Failure> {
     match path.as_os_str().is_empty() {
         true => Ok(String::new()),
-        false => Ok(tokio::fs::read_to_string(path).await?),
+        false => Ok(snakepit_proto::text::read_from(
+            &*tokio::fs::read(path).await?,
+        )?),
     }
 }
 
@@ -126,11 +128,7 @@ pub(crate) async fn replace_node(
     }
     let missing_field_error =
         || Failure::Invalid("the field `by` is missing; hint: name the new node".into());
-    let mut newcomer = request.by.ok_or_else(missing_field_error)?;
-    // Clients from early releases don't send the node's state machine version.
-    if newcomer.machine_version == 0 {
-        newcomer.machine_version = u32::MAX;
-    }
+    let newcomer = request.by.ok_or_else(missing_field_error)?;
     let newcomer = validate_newcomer(&scope, newcomer)?;
     let (group, context) = (&scope.node.replica.group, &scope.context);
     let origin = (*context.origin).clone();

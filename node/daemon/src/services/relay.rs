@@ -81,9 +81,6 @@ pub(super) async fn worker_logs(
     let problem = match client.worker_logs(0, after).await {
         Ok(logs) if logs.node_id == id => return Ok((0, logs)),
         Ok(logs) => format!("node {} has its address, {address}", logs.node_id),
-        Err(ClientError::Other(_)) => {
-            "it runs an earlier release, which keeps no worker output; hint: upgrade it, or read its log".into()
-        }
         Err(error) => format!("it is unreachable: {}", error.message()),
     };
     Err(Failure::Refused(problem))

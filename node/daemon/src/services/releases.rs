@@ -11,7 +11,7 @@ use snakepit_release::Runtime;
 use super::serve::service;
 use crate::failure::Failure;
 use crate::services::{Reply, Scope};
-use crate::tools::{check_definition, interpreter, prepare_settings};
+use crate::tools::{check_definition, interpreter, prepare_schedules};
 
 service! {
     impl releases_server::Releases {}
@@ -90,7 +90,7 @@ pub(super) async fn stage(
     let (pool, definition_json) = check_definition(&request.pool, &release.definition_json)?;
     let pools = &scope.node.cluster_pools;
     pools.check_may_deploy(&request.pool).await?;
-    prepare_settings(&scope.node.replica, &pool).await?;
+    prepare_schedules(&scope.node.replica, &pool).await?;
     let body = Body::StageRelease(StageRelease {
         pool: request.pool,
         rollout: release.rollout,

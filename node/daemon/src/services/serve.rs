@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
-use snakepit_machine::{Answer, Body, COMMITS_SINCE, Rows, SessionRow, attempt_of};
+use snakepit_machine::{Answer, Body, Rows, SessionRow, attempt_of};
 use snakepit_proto::headers;
 use snakepit_storage::StateStore;
 use snakepit_storage::state_store::{is_lost, is_unreachable};
@@ -174,12 +174,6 @@ impl Scope {
         let view = self.context.view(barrier.time_ms);
         let result = replica.read_blocking(move |state| read(state, &view));
         Ok((barrier.index, result.await?))
-    }
-
-    /// Whether all nodes support variables of type `any`.
-    pub(super) async fn supports_any_type(&self, session_id: &str) -> bool {
-        let (replica, context) = (&self.node.replica, &self.context);
-        replica.supports(context, session_id, COMMITS_SINCE).await
     }
 }
 

@@ -91,12 +91,6 @@ impl Catalog {
         self.specs(tool, pool).next()?
     }
 
-    /// Whether any eligible pool declares the tool as a workflow.
-    pub(crate) fn is_workflow(&self, tool: &str, pool: &str) -> bool {
-        let is_marked = |provider: Provider<'_>| provider.mark("snakepit.workflow") == Some("true");
-        self.read_providers(tool, pool, is_marked).any(|is| is)
-    }
-
     /// Whether every eligible pool marks the tool as idempotent. `None` if no pool currently has the tool.
     pub(crate) fn is_marked_idempotent(&self, tool: &str, pool: &str) -> Option<bool> {
         let is_marked = |provider: Provider<'_>| provider.mark("idempotent") == Some("true");

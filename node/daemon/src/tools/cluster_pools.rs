@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use snakepit_config::parse_pool;
 use snakepit_machine::{
-    Answer, Body, FLEETS_SINCE, JobRows as _, NO_AFFINITY_SINCE, PoolRow, Principal, PutPool,
-    QUEUE_BYTES_SINCE, ReleasesRow, RowsExt as _, json,
+    Answer, Body, JobRows as _, PoolRow, Principal, PutPool, ReleasesRow, RowsExt as _, json,
 };
-use snakepit_pool::{Affinity, Control, PoolSettings, Pools, labels};
+use snakepit_pool::{Control, PoolSettings, Pools, labels};
 use snakepit_proto::cluster;
 use snakepit_storage::StateStore;
 use tokio::sync::Mutex;
@@ -69,32 +68,6 @@ pub(crate) fn check_definition(
         .map_err(|problem| Failure::Invalid(format!("pool {name}: {problem}")))?;
     let normalized = normalize(definition, &pool)?;
     Ok((pool, normalized))
-}
-
-/// Must precede a change of a pool's settings. Fails if a member is too old for them, and would therefore drop the pool.
-pub(crate) async fn prepare_settings(
-    replica: &Replica,
-    pool: &PoolSettings,
-) -> Result<(), Failure> {
-    for (is_used, feature, version) in [
-        (
-            pool.queue_bytes_max > 0,
-            "pools with queue_bytes_max",
-            QUEUE_BYTES_SINCE,
-        ),
-        (pool.is_fleet(), "pools with served_by", FLEETS_SINCE),
-        (
-            pool.affinity == Affinity::None,
-            "pools without affinity",
-            NO_AFFINITY_SINCE,
-        ),
-    ] {
-        if is_used {
-            let context = replica.internal_context(&Principal::default())?;
-            replica.check_supports(&context, feature, version).await?;
-        }
-    }
-    prepare_schedules(replica, pool).await
 }
 
 /// Defines and controls the pools of this node.
@@ -227,7 +200,7 @@ impl ClusterPools {
     ) -> Result<(u64, cluster::PutPoolResponse), Failure> {
         let (pool, definition_json) = check_definition(&request.name, &request.definition_json)?;
         self.check_matches_release(&pool).await?;
-        prepare_settings(&self.replica, &pool).await?;
+        prepare_schedules(&self.replica, &pool).await?;
         let body = Body::PutPool(PutPool {
             definition_json,
             name: pool.name,
@@ -341,8 +314,8 @@ impl ClusterPools {
     }
 }
 
-/// Removes whitespace and sorts the keys. Also spells out an inferred `concurrency`, because nodes of release 0.3 won't
-/// run the pool without it, and drops an empty `schedules` or `served_by` and a `queue_bytes_max` of 0, which earlier releases reject.
+/// Gives equal definitions the text that the log already has for them, so that repeating one changes nothing: without
+/// whitespace, with sorted keys and an explicit `concurrency`, and without an unused `schedules`, `served_by` or `queue_bytes_max`.
 fn normalize(definition: &str, pool: &PoolSettings) -> Result<String, Failure> {
     let mut value = json::read(definition)
         .map_err(|error| Failure::Invalid(format!("the definition is not JSON: {error}")))?;

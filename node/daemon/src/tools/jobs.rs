@@ -10,10 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
 use snakepit_machine::wording::WAITS_FOR_RATE;
-use snakepit_machine::{
-    JobRows as _, JobState, PACING_SINCE, PausesRow, Rate, Rejection, RejectionKind,
-    WORKFLOWS_SINCE,
-};
+use snakepit_machine::{JobRows as _, JobState, PausesRow, Rate, Rejection, RejectionKind};
 use snakepit_pool::{CallError, Load, PoolKind, Provider};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::capacity::SLOT_SHARES;
@@ -116,14 +113,6 @@ impl Catalog {
             .is_err();
         if let Some(serial) = self.is_marked_serial(tool, pool) {
             self.check_affinity(tool, pool)?;
-            if self.replica.machine_version() < WORKFLOWS_SINCE && self.is_workflow(tool, pool) {
-                let context = self.replica.context_without_admission(Default::default());
-                Box::pin(
-                    self.replica
-                        .check_supports(&context, "workflows", WORKFLOWS_SINCE),
-                )
-                .await?;
-            }
             return Ok(if serial { Serial::Yes } else { Serial::No });
         }
         if is_starting
@@ -332,10 +321,7 @@ impl Catalog {
         let (jobs, pace, pauses) = read.await?;
         let spec = self.tool_spec(tool, pool).unwrap_or_default();
         let running_max = u64::from(spec.durable.unwrap_or_default().running_max);
-        let binds = |rate: Rate| {
-            rate.binds(pace, self.replica.group.now_ms())
-                || self.replica.machine_version() < PACING_SINCE
-        };
+        let binds = |rate: Rate| rate.binds(pace, self.replica.group.now_ms());
         let state = ToolState {
             running_left: (running_max > 0).then(|| running_max.saturating_sub(jobs.running)),
             rate_left: self.rate(tool, pool).is_some_and(binds).then_some(0),
@@ -391,9 +377,6 @@ impl Catalog {
                 let running_max = durable.unwrap_or_default().running_max;
                 format!("waits for a running job of {tool}, whose running_max is {running_max}")
             }
-            Err(WaitReason::Rate) if self.replica.machine_version() < PACING_SINCE => format!(
-                "tool {tool} has a rate limit, which needs version {PACING_SINCE} of the state machine; hint: upgrade all nodes"
-            ),
             Err(WaitReason::Rate) => {
                 let rate = self.rate(tool, pool).map(|it| format!(", which is {it}"));
                 format!("{WAITS_FOR_RATE} of {tool}{}", rate.unwrap_or_default())

@@ -30,8 +30,9 @@ use std::sync::Arc;
 use snakepit_pool::Pools;
 
 pub(crate) use self::catalog::{ListedTool, rate_limit, supports_prefetch};
-pub(crate) use self::cluster_pools::{ClusterPools, check_definition, prepare_settings};
+pub(crate) use self::cluster_pools::{ClusterPools, check_definition};
 pub(crate) use self::releases::interpreter;
+pub(crate) use self::schedules::prepare_schedules;
 use self::streaming::StreamingWorkflows;
 pub(crate) use self::versions::{Version, view_of};
 use crate::peers::Peers;

@@ -1,6 +1,6 @@
 //! Checks a pool's schedules against the cluster and the pool's tools. `runner::schedules` runs them.
 
-use snakepit_machine::{JobRow, RowsExt as _, SCHEDULES_SINCE};
+use snakepit_machine::{JobRow, RowsExt as _};
 use snakepit_pool::PoolSettings;
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::tools::ANY_TOOL;
@@ -23,8 +23,8 @@ impl Catalog {
 }
 
 /// Creates the session of a pool's schedules, if it has any. Schedules never count from before their session's creation,
-/// so this must precede the change of the settings. Fails if a member is too old, or if an ordinary session has the id.
-pub(super) async fn prepare_schedules(
+/// so this must precede the change of the settings. Fails if an ordinary session has the id.
+pub(crate) async fn prepare_schedules(
     replica: &Replica,
     pool: &PoolSettings,
 ) -> Result<(), Failure> {
@@ -32,9 +32,6 @@ pub(super) async fn prepare_schedules(
         return Ok(());
     }
     let context = replica.internal_context(&session::principal(&pool.name))?;
-    replica
-        .check_supports(&context, "schedules", SCHEDULES_SINCE)
-        .await?;
     let seed = uuid::Uuid::new_v4().simple().to_string();
     let create = session::create(&pool.name, &seed, replica.limits().ttl_max_ms);
     let (index, _) = replica.propose(&context, create).await?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use snakepit_machine::wording::split_hint;
 use snakepit_machine::{
-    Answer, COMMITS_SINCE, Commit, CommitJobs, CommittedCall, EndCall, Rejection, RejectionKind,
+    Answer, Commit, CommitJobs, CommittedCall, EndCall, Rejection, RejectionKind,
 };
 use snakepit_pool::{CallErrorKind, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
@@ -99,25 +99,6 @@ impl Transactions {
             body.submit = Box::pin(jobs.prepare_jobs(&context, session_id, resolved)).await?;
         }
         Ok((context, body))
-    }
-
-    /// Whether the cluster can commit the changes of a call.
-    pub(crate) async fn can_commit(&self, call: &ToolCall) -> Result<bool, Failure> {
-        if call.session_id().is_empty() {
-            return Ok(false);
-        }
-        if self.replica.machine_version() >= COMMITS_SINCE {
-            return Ok(true);
-        }
-        // Finding out the cluster's version may take a write, which is only worthwhile for an atomic tool. Atomic tools
-        // are marked as idempotent, so skip it for calls that aren't.
-        if !self.catalog.is_idempotent(call) {
-            return Ok(false);
-        }
-        let context = self.replica.call_context(call)?;
-        let session_id = call.session_id();
-        let supports = self.replica.supports(&context, session_id, COMMITS_SINCE);
-        Ok(Box::pin(supports).await)
     }
 
     /// Commits the response of a call that was restarted under its idempotency key, even if it has no changes. The run

@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join;
-use snakepit_machine::CHAINS_SINCE;
 use snakepit_pool::{Busy, CallError, ChainLink, Load, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -99,7 +98,7 @@ impl Transactions {
             return None;
         }
         // The state machine cannot compare sealed values.
-        if self.replica.machine_version() < CHAINS_SINCE || is_sealed(call.session_id()) {
+        if is_sealed(call.session_id()) {
             return None;
         }
         let loads = candidates(&*self.catalog, call.tool(), &call.pool);

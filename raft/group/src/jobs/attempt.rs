@@ -178,7 +178,7 @@ impl<W: Workers> Attempts<W> {
             .await
     }
 
-    /// Decline a job, or with `None` withdraw the waiting request of this version of a pool. Returns whether the leader knows it.
+    /// Decline a job, or with `None` withdraw the waiting request of this version of a pool. Returns whether the leader has responded.
     pub(super) async fn tell_leader(
         &self,
         pool: &str,
@@ -193,7 +193,7 @@ impl<W: Workers> Attempts<W> {
             ..FindJobsRequest::default()
         };
         let response = runtime::timeout(FIND_TIMEOUT, self.group.leader.find_jobs(request)).await;
-        matches!(response, Ok(Some(response)) if response.knows_declines)
+        matches!(response, Ok(Some(_)))
     }
 
     /// The rules and the next time for the claim; `None` if the job is not claimed.

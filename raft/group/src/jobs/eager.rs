@@ -9,11 +9,8 @@
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt as _;
-use snakepit_machine::{
-    Body, Command, EAGER_STARTS_SINCE, JobRow, Replace, StartNewJob, SubmitJob,
-};
+use snakepit_machine::{Body, Command, JobRow, Replace, StartNewJob, SubmitJob};
 use snakepit_proto::capacity::{JobCapacity, SLOT_SHARES};
-use snakepit_storage::StateStorage as _;
 
 use super::admission::{PoolState, ToolState, admit};
 use super::attempt::{Attempts, start_job};
@@ -81,7 +78,6 @@ impl<W: Workers> Attempts<W> {
             || (is_busier && !index.has_ready_jobs())
             || self.closing.is_cancelled()
             || !self.group.takes_jobs()
-            || group.store.applied().ok()?.machine_version < EAGER_STARTS_SINCE
         {
             return None;
         }

@@ -37,8 +37,6 @@ pub(super) struct Reservation {
     pub(super) version: u64,
     pub(super) view: u64,
     pub(super) end: Instant,
-    /// Whether the pool would report that it declines the job.
-    pub(super) reports_declines: bool,
 }
 
 /// Where a job has been since it was first suggested.
@@ -171,15 +169,11 @@ impl Lane {
         }
     }
 
-    /// Give back the jobs whose time is up, and forget unused views. `on_unclaimed` gets each reservation that has expired.
-    pub(super) fn expire(&mut self, now: Instant, mut on_unclaimed: impl FnMut(Reservation)) {
+    /// Give back the jobs whose time is up, and forget unused views.
+    pub(super) fn expire(&mut self, now: Instant) {
         let mut expired = Vec::from_iter(self.declined.extract_if(.., |_, it| it.end <= now));
-        for (job, (reservation, circulation)) in
-            self.reserved.extract_if(.., |_, it| it.0.end <= now)
-        {
-            on_unclaimed(reservation);
-            expired.push((job, circulation));
-        }
+        let unclaimed = self.reserved.extract_if(.., |_, it| it.0.end <= now);
+        expired.extend(unclaimed.map(|(job, (_, circulation))| (job, circulation)));
         for (job, circulation) in expired {
             self.give_back(job, &circulation);
         }

@@ -8,7 +8,6 @@
 //! | `admission`, `tuning` | | Whether a job may start, and the constants |
 //! | `finder`, `queues`, `cursor`, `rotation` | The leader | Answers requests for jobs, and chooses whose turn it is |
 //! | `lane` | The leader | Reserves suggested jobs, and passes declined ones on to other pools and versions |
-//! | `old_nodes` | The leader | Does that for 0.9.0 nodes, which don't report declined jobs |
 //! | `sweeper` | The leader | Wakes jobs whose time has come, and gives up the attempts of silent nodes |
 //! | `runner` | Each node | Asks for as many jobs as its pools can run |
 //! | `window` | Each node | Measures how many jobs a pool keeps up with |
@@ -26,7 +25,6 @@ mod eager;
 mod finder;
 mod lane;
 mod liveness;
-mod old_nodes;
 mod queues;
 mod rotation;
 pub(crate) mod runner;

@@ -12,7 +12,6 @@ use snakepit_storage::StateStorage;
 use super::admission::{PoolState, ToolState, admit};
 use super::cursor::LaneId;
 use super::lane::{Lane, Reservation};
-use super::old_nodes::OldNodes;
 use super::tuning::RESERVATION;
 use crate::runtime::Instant;
 use crate::store::job_index::JobIndex;
@@ -31,7 +30,6 @@ pub(super) struct Queues {
     /// Number of jobs that were suggested.
     turns: u64,
     pool_turns: BTreeMap<PoolId, PoolTurn>,
-    old_nodes: OldNodes,
     /// When a rate limit or a window that has held back jobs since the last update allows the next one.
     opening: Option<Instant>,
 }
@@ -58,7 +56,7 @@ struct Source<'a> {
 impl Queues {
     /// Follow the changes of the rows. Without them, begin again.
     pub(super) fn update(&mut self, changes: Option<Vec<(RowKey, bool)>>, now: Instant) {
-        (self.opening, self.old_nodes) = (None, OldNodes::default());
+        self.opening = None;
         if changes.is_none() || self.lanes.len().max(self.pool_turns.len()) > LANES_MAX {
             self.lanes.clear();
             self.pool_turns.clear();
@@ -78,7 +76,7 @@ impl Queues {
             }
         }
         for lane in self.lanes.values_mut() {
-            lane.expire(now, |it| self.old_nodes.record_unclaimed(it));
+            lane.expire(now);
         }
     }
 
@@ -106,7 +104,7 @@ impl Queues {
         let defers =
             |tool: &OfferedTool| tool.is_last_resort && index.has_ready_jobs_of(&tool.name);
         let is_last_resort = request.tools.iter().any(defers);
-        (self.old_nodes.order_of(pool), is_last_resort, last_turn)
+        (is_last_resort, last_turn)
     }
 
     /// Choose jobs for a request, and reserve them. `now_ms` is the cluster's time.
@@ -141,14 +139,12 @@ impl Queues {
             && jobs.len() < SUGGESTIONS_MAX
             && let Some(mut source) = sources.pop_front()
         {
-            let mut reservation = Reservation {
+            let reservation = Reservation {
                 pool: id.clone(),
                 version: request.version,
                 view: source.view,
                 end: now + RESERVATION,
-                reports_declines: request.reports_declines,
             };
-            OldNodes::add_jitter(&mut reservation, self.turns);
             let Some(job) = self.take(store, &mut source, &pool, &mut usage, &reservation)? else {
                 continue;
             };

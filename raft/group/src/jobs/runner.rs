@@ -25,8 +25,6 @@ use crate::propose::eager_claim::ClaimReply;
 use crate::runtime::{self, Instant, lock};
 use crate::store::job_index::open_job;
 
-/// From this version of the state machine on, every leader applies the `BacklogLimits` of a request.
-const LIMITS_SINCE: u32 = 15;
 /// How long a node that stops tries to write the ends of its attempts.
 const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of jobs that a node works on. Those that wait to write their end have no slot, but they count here.
@@ -238,14 +236,6 @@ impl<W: Workers> Search<W> {
         };
         let window = self.window_of(&offer.name);
         request.limits = Some(lock(&window).limits(pool, Instant::now()));
-        // An older leader ignores the limits. If it filled the last slot, jobs that wait for their children would deadlock.
-        let applied = self.attempts.group.store.applied();
-        if applied.is_ok_and(|it| it.machine_version < LIMITS_SINCE) {
-            match capacity.shares.checked_sub(2 * SLOT_SHARES) {
-                Some(spare) => request.room = spare + 1,
-                None => request.tools.retain(|it| !lock(&window).runs(&it.name)),
-            }
-        }
         request
     }
 

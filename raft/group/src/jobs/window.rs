@@ -59,10 +59,6 @@ impl Window {
         }
     }
 
-    pub(super) fn runs(&self, tool: &str) -> bool {
-        self.running.contains_key(tool)
-    }
-
     /// Whether a tool runs fewer jobs than the others together, and than one request to the leader could bring.
     pub(super) fn is_minor(&self, tool: &str, pool: LargePool) -> bool {
         let own = self.running.get(tool).copied().unwrap_or(0);

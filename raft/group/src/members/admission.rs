@@ -96,17 +96,7 @@ impl Group {
         }
         let turn = self.wait_for_turn(deadline).await?;
         let (id, change) = self.replacement(lost, by)?;
-        match self.change_nodes(origin, change.clone(), deadline).await {
-            // During an upgrade, a dead node of the earlier release must be replaced before the change can be logged.
-            Err(MembershipError::Unsupported(_)) => {
-                if !self.is_lost(lost).await {
-                    return Err(MembershipError::NotLost(lost));
-                }
-                let goal = self.preview(&change)?;
-                *lock(&self.inner.unlogged_goal) = Some(goal);
-            }
-            result => result?,
-        }
+        self.change_nodes(origin, change, deadline).await?;
         let wants_vote = voters(&self.goal()).contains(&id);
         drop(turn);
         loop {
@@ -221,8 +211,6 @@ impl Group {
         loop {
             match super::inquiry::ask_anew(self.local(), node.id, &node.address).await {
                 Ok(_) => return Ok(()),
-                // Nodes of the first release cannot be asked.
-                Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(()),
                 Err(status) if Instant::now() + REACH_RETRY_AFTER >= deadline => {
                     let (address, reason) =
                         (node.address.peer.clone(), status.message().to_owned());

@@ -11,12 +11,11 @@ use snakepit_machine::{
 };
 use snakepit_storage::{MembershipRecord, StateStorage as _};
 
-use crate::ProposeError;
 use crate::group::Group;
 use crate::members::membership::MembershipError;
 use crate::members::next_step::{Step, View, is_majority, next_step, voters};
 use crate::peers::reports::is_complete;
-use crate::runtime::{self, Instant, lock, planted};
+use crate::runtime::{self, Instant, planted};
 use crate::status::{GroupStatus, Role, hears_from};
 
 /// Time between two steps. A new node may vote once it has all entries that the leader had at the previous step.
@@ -47,7 +46,6 @@ impl Group {
         while runtime::next_interval(STEP_INTERVAL, &self.inner.stop).await {
             let Ok(current) = self.current_members() else {
                 term = None;
-                *lock(&self.inner.unlogged_goal) = None;
                 continue;
             };
             // Older rows than the members could undo a change.
@@ -87,8 +85,7 @@ impl Group {
         if let Some(row) = self.inner.store.nodes() {
             return row.nodes.clone();
         }
-        let unlogged = lock(&self.inner.unlogged_goal).clone();
-        unlogged.unwrap_or_else(|| self.inner.leadership.nodes())
+        self.inner.leadership.nodes()
     }
 
     fn view<'a>(
@@ -174,7 +171,6 @@ impl Group {
         };
         match self.propose(command, deadline).await {
             Ok(proposed) => Ok(proposed.outcome.map(drop)?),
-            Err(ProposeError::Unsupported(reason)) => Err(MembershipError::Unsupported(reason)),
             Err(error) => Err(MembershipError::Interrupted(error.to_string())),
         }
     }

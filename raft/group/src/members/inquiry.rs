@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use snakepit_machine::VERSIONS;
 use snakepit_proto::lineage::HistoryRank;
 use snakepit_proto::peer::raft_client::RaftClient;
 use snakepit_proto::{headers, peer};
@@ -16,7 +17,7 @@ use crate::members::next_step::{is_majority, voters};
 use crate::peers::channels::{PeerChannel, new_channel};
 use crate::peers::introduction::{REMOVED, old_copy};
 use crate::peers::local_node::LocalNode;
-use crate::peers::reports::is_complete;
+use crate::peers::reports::{is_complete, too_old};
 use crate::runtime::{self, LogBackend, StateBackend};
 
 /// Maximum time for a node to respond.
@@ -95,6 +96,8 @@ pub enum Dismissal {
     },
     /// The node was removed while it did not respond.
     Removed,
+    /// The cluster still runs with a member that is too old for this release. This is the reason.
+    OldMember(String),
 }
 
 impl Group {
@@ -118,8 +121,17 @@ impl Group {
     pub async fn dismissal(&self, ignored_rank: u64) -> Option<Dismissal> {
         let own = self.inner.store.history_rank();
         let mut answers = self.ask_members().await.into_iter();
-        answers.find_map(|(_, address, response)| {
-            let refusal = response.err()?;
+        // Once the cluster has moved on, it is the old member that stops.
+        let applied = self.inner.store.applied();
+        let is_old_cluster = applied.is_ok_and(|it| it.machine_version < *VERSIONS.start());
+        answers.find_map(|(id, address, response)| {
+            let refusal = match response {
+                Ok(response) => {
+                    let reason = too_old(id, &response.report.unwrap_or_default());
+                    return reason.filter(|_| is_old_cluster).map(Dismissal::OldMember);
+                }
+                Err(refusal) => refusal,
+            };
             let header = |name| refusal.metadata().get(name)?.to_str().ok();
             if header(headers::ERROR_KIND) == Some(REMOVED) {
                 return Some(Dismissal::Removed);

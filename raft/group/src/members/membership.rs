@@ -36,14 +36,6 @@ pub enum MembershipError {
     /// The change contradicts the present nodes.
     #[error(transparent)]
     Refused(#[from] Rejection),
-    /// A member runs a release that does not know the change.
-    #[error("{0}")]
-    Unsupported(String),
-    /// The node to be replaced is up, and a member runs an earlier release.
-    #[error(
-        "node {0} is up; hint: stop it first, because until all nodes run this release, only a lost node can be replaced"
-    )]
-    NotLost(u64),
     /// Too few of the future voters respond.
     #[error(
         "nodes {0:?} do not respond, so the other voters would not form a quorum; hint: start or replace them first"

@@ -11,7 +11,8 @@ use snakepit_proto::peer::LeaseUse;
 
 use super::commit_delay::{self, ImmediateCommits};
 use super::{
-    AppendResults, Connection, OPEN_TIMEOUT_MIN, RpcResult, bad_message, unreachable_peer,
+    AppendResults, Connection, OPEN_TIMEOUT_MIN, RpcResult, bad_message, record_report,
+    unreachable_peer,
 };
 use crate::store::convert::wire;
 use crate::types::{LogId, TypeConfig};
@@ -45,12 +46,12 @@ where
     let mut client = connection.client(connection.purpose);
     let opened = connection.with_timeout(RPCTypes::AppendEntries, timeout, client.append(requests));
     let responses = opened.await?.into_inner();
-    let (reports, target) = (connection.channels.reports.clone(), connection.target);
+    let (channels, target) = (connection.channels.clone(), connection.target);
     let acknowledged = connection.acknowledged.clone();
     let results = responses.map(move |response| match response {
         Ok(mut response) => {
             immediate_commits.set(response.eager);
-            reports.record(target, response.report.take());
+            record_report(&channels, target, response.report.take())?;
             let result = wire::from_appended(response).map_err(bad_message)?;
             if let Ok(Some(last)) = &result {
                 let index = last.index().min(committed.load(Ordering::Relaxed));

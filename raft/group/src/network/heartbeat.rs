@@ -8,7 +8,8 @@ use openraft::raft::{AppendEntriesRequest, AppendResult};
 use snakepit_proto::peer::{self, LeaseUse};
 
 use super::{
-    AppendResults, Connection, OPEN_TIMEOUT_MIN, RpcResult, bad_message, unreachable_peer,
+    AppendResults, Connection, OPEN_TIMEOUT_MIN, RpcResult, bad_message, record_report,
+    unreachable_peer,
 };
 use crate::peers::channels::Exchange;
 use crate::runtime::{Instant, planted};
@@ -56,8 +57,11 @@ async fn send(
     // openraft waits for this without a timeout. If the other node is frozen, the pings of the connection end the wait.
     let response = idle.request(request).await;
     let (mut response, idle) = response.map_err(|status| unreachable_peer(&status))?;
-    let reports = &connection.channels.reports;
-    reports.record(connection.target, response.report.take());
+    record_report(
+        &connection.channels,
+        connection.target,
+        response.report.take(),
+    )?;
     let released_term = response.released_term;
     let result = wire::from_appended(response).map_err(bad_message)?;
     if result.is_ok() && lease == LeaseUse::Wanted {

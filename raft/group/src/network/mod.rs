@@ -21,6 +21,7 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, RPCOption, RPCTypes, RaftNetworkFactory,
 };
 use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse};
+use snakepit_proto::peer;
 use snakepit_proto::peer::raft_client::RaftClient;
 use snakepit_storage::{NodeAddress, SnapshotRef};
 use tonic::Code;
@@ -137,6 +138,14 @@ impl Connection {
             .into()),
         }
     }
+}
+
+/// Record the report in a node's response. Fails if the node is too old, so that its response doesn't count.
+fn record_report(channels: &Channels, node: u64, report: Option<peer::Report>) -> RpcResult<()> {
+    channels.reports.record(node, report).map_err(|status| {
+        channels.refusals.log(node, &status);
+        unreachable_peer(&status)
+    })
 }
 
 fn unreachable_peer(status: &tonic::Status) -> RPCError<TypeConfig> {

@@ -51,7 +51,7 @@ pub(crate) async fn watch(
                 node,
                 entry = matched + 1,
                 "a node responds, but has not accepted this log entry for some time, so writes may wait; hint: run \
-                 `snakepit doctor`; its disk may be stalled, and a node of an earlier release rejects entries above its limits.message_bytes_max"
+                 `snakepit doctor`; its disk may be stalled"
             );
         }
     }

@@ -6,7 +6,7 @@ use openraft::raft::{
 };
 use snakepit_proto::peer;
 
-use super::{Connection, RpcResult, bad_message};
+use super::{Connection, RpcResult, bad_message, record_report};
 use crate::peers::channels::Purpose;
 use crate::store::convert::wire;
 use crate::types::TypeConfig;
@@ -87,7 +87,10 @@ async fn request_vote(
         .await?
         .into_inner();
     // With these reports, a new leader knows the wall clocks of a majority.
-    let reports = &connection.channels.reports;
-    reports.record(connection.target, response.report.clone());
+    record_report(
+        &connection.channels,
+        connection.target,
+        response.report.clone(),
+    )?;
     wire::from_vote_response(response).map_err(bad_message)
 }

@@ -34,7 +34,7 @@ impl Addresses {
         }
     }
 
-    /// Remember the addresses that a node has named. Nodes of earlier releases name none.
+    /// Remember the addresses that a node has named. A visitor names none.
     pub(crate) fn hear(&self, node: u64, address: NodeAddress) {
         if address.peer.is_empty() {
             return;

@@ -355,8 +355,6 @@ impl Shared {
             Err(status) => match status.code() {
                 // The node refuses this directory itself: the original was started more often than the copy.
                 Code::FailedPrecondition => Some(true),
-                // Nodes of the first release cannot be asked.
-                Code::Unimplemented => Some(true),
                 _ => None,
             },
         }

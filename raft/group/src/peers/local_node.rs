@@ -66,7 +66,7 @@ impl LocalNode {
         self
     }
 
-    /// The same node for calls that leave no trace. Earlier releases also ignore an empty address, and no start.
+    /// The same node for calls that leave no trace.
     pub(crate) fn as_visitor(&self) -> Self {
         Self {
             address: NodeAddress::default(),

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use snakepit_machine::AUTOMATIC_VERSION_MAX;
+use snakepit_machine::{AUTOMATIC_VERSION_MAX, VERSIONS};
 use snakepit_proto::peer;
+use tonic::Status;
 
 use crate::clock::ClusterClock;
 use crate::disk::DiskHealth;
@@ -91,11 +92,29 @@ impl Reports {
         *called
     }
 
-    pub(crate) fn record(&self, node: u64, report: Option<peer::Report>) {
-        if let Some(report) = report {
-            self.clock.record_wall_clock(node, report.wall_ms);
-            lock(&self.others).insert(node, report);
+    /// Record the report in a node's response.
+    ///
+    /// # Errors
+    ///
+    /// If the node is too old. Its response must not count, because it would stop at the first entry of this node.
+    pub(crate) fn record(&self, node: u64, report: Option<peer::Report>) -> Result<(), Status> {
+        let report = report.unwrap_or_default();
+        if let Some(reason) = too_old(node, &report) {
+            return Err(Status::failed_precondition(reason));
         }
+        self.clock.record_wall_clock(node, report.wall_ms);
+        let version = report.machine_version;
+        let previous = lock(&self.others).insert(node, report);
+        // A report doesn't tell 0.9.0 from a later release that is limited to the same version.
+        let is_new = previous.is_none_or(|previous| previous.machine_version != version);
+        if is_new && version == *VERSIONS.start() {
+            tracing::warn!(
+                node,
+                "a node supports only version {version} of the state machine, so it may run 0.9.0, which doesn't work \
+                 with this release; hint: unless it sets raft.machine_version_max, upgrade it now"
+            );
+        }
+        Ok(())
     }
 
     /// The highest version of the state machine that all members support, but at least the current one. A member
@@ -111,13 +130,6 @@ impl Reports {
         supported.min(AUTOMATIC_VERSION_MAX).max(current)
     }
 
-    /// Whether this node, or a member that has sent a report, does not support a version of the state machine.
-    pub(crate) fn is_too_old(&self, members: &[u64], version: u32) -> bool {
-        let others = lock(&self.others);
-        let mut reports = members.iter().filter_map(|member| others.get(member));
-        self.machine_version_max < version || reports.any(|report| report.machine_version < version)
-    }
-
     /// Whether the voters with enough disk space are not a majority.
     pub(crate) fn is_short_of_space(&self, local: u64, voters: &[u64]) -> bool {
         let others = lock(&self.others);
@@ -131,8 +143,20 @@ impl Reports {
     }
 }
 
+/// Why a node with this report can't be in one cluster with this release, if so.
+pub(crate) fn too_old(node: u64, report: &peer::Report) -> Option<String> {
+    let (supported, needed) = (report.machine_version, *VERSIONS.start());
+    (supported < needed).then(|| {
+        format!(
+            "node {node} is too old for this release: it supports version {supported} of the state machine, and {needed} is \
+             needed; hint: if it runs 0.10.0, remove its raft.machine_version_max; otherwise stop all nodes, upgrade them \
+             all, and start them again"
+        )
+    })
+}
+
 /// Whether a node has all keys and segments up to a log index, except those that no member has or that only excused
-/// members may have. Nodes of earlier releases do not say.
+/// members may have. A node that doesn't check this counts as complete.
 pub(crate) fn is_complete(
     report: &peer::Report,
     index: u64,
@@ -148,9 +172,9 @@ mod tests {
     use super::*;
     use crate::clock::SystemClocks;
 
-    fn reports() -> Reports {
+    fn reports(machine_version_max: u32) -> Reports {
         let clock = ClusterClock::new(1, Arc::new(SystemClocks), Box::new(|| 0));
-        Reports::new(Arc::new(clock), 2)
+        Reports::new(Arc::new(clock), machine_version_max)
     }
 
     fn report(machine_version: u32, short_of_space: bool) -> Option<peer::Report> {
@@ -162,48 +186,38 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_member_limits_the_version() {
-        let reports = reports();
+    fn the_version_rises_only_when_all_members_have_reported() {
+        let reports = reports(17);
+        assert_eq!(reports.machine_version(&[2, 3], 15), 15);
+        reports.record(2, report(17, false)).unwrap();
+        assert_eq!(reports.machine_version(&[2, 3], 15), 15);
+        reports.record(3, report(16, false)).unwrap();
+        assert_eq!(reports.machine_version(&[2, 3], 15), 16);
+        assert_eq!(reports.machine_version(&[], 15), 16);
         assert_eq!(
-            reports.machine_version(&[2, 3], 1),
-            1,
-            "no member has sent a report"
-        );
-        reports.record(2, report(3, false));
-        assert_eq!(reports.machine_version(&[2, 3], 1), 1);
-        reports.record(3, report(2, false));
-        assert_eq!(reports.machine_version(&[2, 3], 1), 2);
-        reports.record(3, report(1, false));
-        assert_eq!(reports.machine_version(&[2, 3], 1), 1);
-        assert_eq!(
-            reports.machine_version(&[2, 3], 2),
-            2,
+            reports.machine_version(&[2, 3], 17),
+            17,
             "the version never decreases"
-        );
-        assert_eq!(
-            reports.machine_version(&[], 1),
-            2,
-            "there are no other members"
         );
     }
 
     #[test]
     fn only_a_restore_begins_the_version_of_removals() {
         let version = snakepit_machine::REMOVALS_SINCE;
-        let reports = Reports::new(reports().clock, version);
-        reports.record(2, report(version, false));
+        let reports = reports(version);
+        reports.record(2, report(version, false)).unwrap();
         assert_eq!(reports.machine_version(&[2], 1), version - 1);
         assert_eq!(reports.machine_version(&[2], version), version);
     }
 
     #[test]
     fn a_majority_with_space_is_enough() {
-        let reports = reports();
+        let reports = reports(17);
         assert!(!reports.is_short_of_space(1, &[1, 2, 3]));
         reports.set_short_of_space(true);
         assert!(!reports.is_short_of_space(1, &[1, 2, 3]));
         assert!(reports.is_short_of_space(1, &[1]));
-        reports.record(3, report(1, true));
+        reports.record(3, report(17, true)).unwrap();
         assert!(reports.is_short_of_space(1, &[1, 2, 3]));
     }
 }

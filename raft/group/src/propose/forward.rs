@@ -214,7 +214,7 @@ pub(crate) fn encode_details(result: &mut BatchResult) -> Vec<String> {
         .collect()
 }
 
-/// Give the rejections in a result their details back. Leaders of earlier releases send none.
+/// Give the rejections in a result their details back.
 fn restore_details(mut result: BatchResult, details: &[String]) -> BatchResult {
     let mut details = details.iter();
     for rejection in rejections(&mut result) {

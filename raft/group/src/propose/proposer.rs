@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -30,9 +29,6 @@ use crate::types::{EncodedProposal, TypeConfig};
 
 /// Upper estimate of the size of a message to another node without its entries.
 const MESSAGE_OVERHEAD_BYTES: usize = 256 << 10;
-/// How long the leader waits until all members support [`EndOutage`]. A member that has just started has not reported its
-/// release yet.
-const SUPPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A shorter outage is only written to the log if it endangers a deadline, because that renews every TTL in the cluster.
 const SHORT_OUTAGE_MS: u64 = 10_000;
 
@@ -79,16 +75,14 @@ impl Proposer {
         let mut in_flight: FuturesUnordered<BoxFuture<'static, Attempt>> = FuturesUnordered::new();
         let mut retries: VecDeque<CommandBatch> = VecDeque::new();
         let mut retry_at: Option<runtime::Instant> = None;
-        let mut unsupported_since: Option<runtime::Instant> = None;
         loop {
             // An entry behind an overdue one would carry a time from within the outage.
             let is_stalled = !in_flight.is_empty() && self.reports.clock.has_overdue_entry();
             let has_capacity =
                 !is_stalled && in_flight.len() < self.options.proposals_in_flight_max;
             if has_capacity && retry_at.is_none() && !retries.is_empty() {
-                match self.outage_to_end() {
-                    Some(end_ms) => self.end_outage(end_ms, &mut unsupported_since).await,
-                    None => unsupported_since = None,
+                if let Some(end_ms) = self.outage_to_end() {
+                    self.end_outage(end_ms).await;
                 }
                 let batches = self.next_batches(&mut retries);
                 in_flight.extend(self.start_attempt(batches));
@@ -155,7 +149,7 @@ impl Proposer {
         batch.since() > *VERSIONS.start() && batch.since() > self.version_in_use()
     }
 
-    /// The version of the state machine that the cluster has used so far.
+    /// The version of the state machine that the cluster has used so far, but at least the lowest one that may be proposed.
     fn version_in_use(&self) -> u32 {
         let applied = self.store.applied();
         let version = applied.map_or(0, |state| state.machine_version);
@@ -220,19 +214,8 @@ impl Proposer {
     }
 
     /// Write the end of an outage to the log, and let the time jump. After a failure, the next attempt tries again.
-    async fn end_outage(&self, end_ms: u64, unsupported_since: &mut Option<runtime::Instant>) {
+    async fn end_outage(&self, end_ms: u64) {
         let (clock, local) = (&self.reports.clock, self.leadership.local);
-        let (version, since) = (self.machine_version(), end_outage_since());
-        if version < since {
-            // With a member of an earlier release, sessions end as in that release.
-            let first = *unsupported_since.get_or_insert_with(runtime::Instant::now);
-            let is_too_old = self.reports.is_too_old(&self.leadership.members(), since);
-            if is_too_old || first.elapsed() >= SUPPORT_TIMEOUT {
-                tracing::warn!(version, "sessions may have expired during the outage");
-                clock.end_outage(end_ms);
-            }
-            return;
-        }
         // A new leader knows all deadlines only once it has applied an entry of its own term.
         let applied = self.store.applied().ok().and_then(|state| state.last);
         if self.is_harmless(end_ms).await {
@@ -245,7 +228,7 @@ impl Proposer {
         let command = Command::from_node(local, Body::EndOutage(EndOutage { time_ms: end_ms }));
         let proposal = Proposal {
             time_ms: clock.now_ms(),
-            version,
+            version: self.machine_version(),
             limits,
             commands: vec![command],
         };
@@ -276,11 +259,8 @@ impl Proposer {
         let leader = self.leadership.leader();
         if leader == Some(self.leadership.local) {
             let (clock, version) = (&self.reports.clock, self.machine_version());
-            let time_ms = match clock.stamp_ms() {
-                Some(time_ms) => time_ms,
-                // This version has no timers, and the wait for the reports of all members can be long.
-                None if version < end_outage_since() => clock.now_ms(),
-                None => return Some(Box::pin(std::future::ready(Attempt::not_done(batches)))),
+            let Some(time_ms) = clock.stamp_ms() else {
+                return Some(Box::pin(std::future::ready(Attempt::not_done(batches))));
             };
             let batches = refuse_unsupported(self.refuse_without_space(batches), version);
             let mut batches = mark_sent(batches);
@@ -334,11 +314,6 @@ impl Proposer {
             forwarder, options, leadership, leader, address, own,
         )))
     }
-}
-
-/// The first version of the state machine with [`EndOutage`].
-fn end_outage_since() -> u32 {
-    Body::EndOutage(EndOutage { time_ms: 0 }).since()
 }
 
 /// The batches that may be proposed with this version of the state machine. A member that does not know a command
@@ -462,7 +437,7 @@ fn write_failure(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> 
 }
 
 /// Maximum size of an entry. A message to a follower may contain other entries before it, and must not exceed
-/// `message_bytes_max`: nodes of the first release refuse more, and an entry that cannot be sent would stop the group.
+/// `message_bytes_max`, because an entry that cannot be sent would stop the group.
 fn entry_bytes_max(options: &RaftOptions) -> usize {
     let other_bytes = options
         .append_bytes_max

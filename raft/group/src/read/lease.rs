@@ -32,11 +32,6 @@
 //! Rule 5 for a later term than T + 1 needs a leader after T, so it does not elect the first one. Hence no later leader
 //! existed at t. The argument does not use the reason for an election, so a wrong suspicion cannot harm it. Like every
 //! lease, it needs clocks that run at nearly the same speed, and the same lease time on all nodes.
-//!
-//! # Nodes of earlier releases
-//!
-//! As leaders they count every response, and their messages show that they do not know the rules. So rule 5 never applies
-//! to their terms. As followers they release nothing, and never skip openraft's wait, so their responses can be counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

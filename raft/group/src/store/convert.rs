@@ -323,7 +323,7 @@ mod tests {
         use openraft::raft::{AppendError, ConflictHint};
 
         let id = |term, index| log_id(EntryId { term, index });
-        // An empty hint means an empty log, while older nodes send none.
+        // An empty hint means an empty log, which differs from no hint.
         for log_ids in [None, Some(vec![]), Some(vec![id(1, 4), id(2, 7)])] {
             let conflict = Err(AppendError::Conflict {
                 log_id: id(3, 9),

@@ -20,8 +20,8 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Time between two checks whether the store accepts entries again.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// Maximum size of a read for a follower that does not continue the last one. Followers before 0.6.0 send no conflict hint,
-/// so a new leader finds the end of their log by bisection, and commits nothing until then.
+/// Maximum size of a read for a follower that does not continue the last one.
+/// A new leader may have to search for the end of a follower's log, and commits nothing until then.
 /// Each step sends entries that the follower usually has.
 const PROBE_BYTES_MAX: usize = 1 << 10;
 

@@ -166,7 +166,6 @@ async fn a_node_votes_at_once_only_if_its_leader_uses_no_lease() {
     };
     // The term and lease of a leader, the term of a candidate, and the term that the node then has released.
     let cases = [
-        (10, LeaseUse::Unspecified, 11, None),
         (20, LeaseUse::Unused, 22, None),
         (30, LeaseUse::Unused, 31, Some(30)),
         (40, LeaseUse::Wanted, 41, None),

@@ -5,10 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use snakepit_machine::{
-    Body, JOB_LOSSES_MAX, JOBS_SINCE, JobRow, JobRows as _, JobState, PauseJobs, Replace, StopJobs,
-    StoppedJob, SubmitJob,
+    Body, JOB_LOSSES_MAX, JobRow, JobRows as _, JobState, PauseJobs, Replace, StopJobs, StoppedJob,
+    SubmitJob,
 };
-use snakepit_raft::RaftOptions;
 
 use crate::cluster::*;
 use crate::job_workers::{NEVER, Tools, commit_jobs};
@@ -184,12 +183,7 @@ async fn users_take_turns_however_many_principals_they_declare() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_outcome_of_a_worker_reaches_the_log() {
-    // In this version, five losses take no time.
-    let options = RaftOptions {
-        machine_version_max: JOBS_SINCE,
-        ..no_timeouts()
-    };
-    let (cluster, tools) = (Cluster::form(options).await, Arc::<Tools>::default());
+    let (cluster, tools) = (Cluster::form(no_timeouts()).await, Arc::<Tools>::default());
     let node = cluster.follower().await;
     tools.start(&cluster, node, 2, NEVER);
     cluster.write(node, pause(node, true)).await;

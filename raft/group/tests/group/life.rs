@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use snakepit_machine::{Answer, Body, HoldCallKey};
-use snakepit_raft::{Consistency, MembershipError, ProposeError, RaftOptions, Role, TransferError};
+use snakepit_machine::{Answer, VERSIONS};
+use snakepit_raft::{
+    Consistency, Dismissal, MembershipError, ProposeError, RaftOptions, Role, TransferError,
+};
 use snakepit_storage::StateStore;
 
 use crate::cluster::*;
@@ -72,24 +74,44 @@ async fn one_node_initializes_the_group_and_all_accept_writes_and_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_waits_until_all_members_know_it() {
-    let cluster = Cluster::form(RaftOptions {
-        machine_version_max: 2,
-        ..options()
-    })
-    .await;
-    for id in IDS {
-        // The command exists from version 3 on.
-        let new = command("", Body::HoldCallKey(HoldCallKey::default()));
-        let (refused, accepted) = tokio::join!(
-            cluster.propose(id, new),
-            cluster.propose(id, command("", set("v")))
-        );
-        let error = refused.unwrap_err();
-        assert!(matches!(error, ProposeError::Unsupported(_)), "{error}");
-        assert!(accepted.unwrap().outcome.is_ok());
-    }
-    cluster.wait_until_equal().await;
+async fn the_first_write_has_the_lowest_version_although_a_member_has_never_reported() {
+    let mut cluster = Cluster::start_nodes(options()).await;
+    cluster.kill(3);
+    cluster.initialize().await;
+    cluster.write(1, create("s")).await;
+    let leader = cluster.leader().await;
+    assert_eq!(
+        cluster.store(leader).head().machine_version,
+        *VERSIONS.start()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_that_are_too_old_elect_nobody_and_dismiss_a_new_node() {
+    let old = RaftOptions {
+        machine_version_max: VERSIONS.start() - 1,
+        ..quick_elections()
+    };
+    let mut cluster = Cluster::start_nodes(old).await;
+    cluster.kill(1);
+    cluster.start_with(1, quick_elections()).await;
+    cluster.initialize().await;
+    let group = cluster.group(1);
+    let reason = loop {
+        match group.dismissal(0).await {
+            Some(Dismissal::OldMember(reason)) => break reason,
+            // The others haven't responded in time.
+            other => assert_eq!(other, None),
+        }
+    };
+    assert!(reason.contains("stop all nodes"), "{reason}");
+    let soon = tokio::time::Instant::now() + std::time::Duration::from_secs(2);
+    let error = group
+        .propose(command("", create("s")), soon)
+        .await
+        .unwrap_err();
+    assert!(!error.maybe_done(), "{error}");
+    assert_eq!(group.status().leader, None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

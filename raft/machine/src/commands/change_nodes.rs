@@ -25,7 +25,6 @@ impl CommandBody for ChangeNodes {
     const HAS_VALUES: bool = false;
     // New nodes may be the remedy for full disks.
     const ALLOWED_WHEN_FULL: bool = true;
-    const SINCE: u32 = 6;
 
     fn size_bytes(&self) -> usize {
         let nodes = self.members.values().chain(self.put.values());

@@ -34,7 +34,7 @@ impl CommandBody for CreateSession {
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let limits = context.limits;
         check_id("session_id", &self.session_id)?;
-        if context.version >= 2 {
+        if context.version.checks_session_ids() {
             check_printable("session_id", &self.session_id)?;
         }
         check_metadata(&self.metadata, limits)?;

@@ -1,7 +1,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::version::EXTENSIONS_SINCE;
 use crate::{Answer, Payload, Rows, RowsExt, stored};
 
 /// All nodes were down, and the cluster's time jumps to the end of the outage. Sessions and global programs get their
@@ -15,7 +14,6 @@ pub struct EndOutage {
 impl CommandBody for EndOutage {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
-    const SINCE: u32 = 3;
 
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let head = rows.head()?;
@@ -23,7 +21,7 @@ impl CommandBody for EndOutage {
         if head.sessions == 0 && head.programs == 0 {
             return Ok(Decision::unchanged(answer));
         }
-        let grace_max_ms = match context.version >= EXTENSIONS_SINCE {
+        let grace_max_ms = match context.version.caps_outage_grace() {
             true => context.limits.outage_grace_max_ms,
             false => 0,
         };

@@ -1,7 +1,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::version::EXTENSIONS_SINCE;
 use crate::{Answer, Lifetime, Payload, Rows, RowsExt, stored};
 
 /// Delete a global program if its deadline has passed. If an outage has extended its life, list it under its new
@@ -24,7 +23,7 @@ impl CommandBody for ExpireProgram {
             }
             Some(program) if rows.is_alive(&*program, context.time_ms)? => {
                 let program_id = program.id.clone();
-                let event = match context.version >= EXTENSIONS_SINCE {
+                let event = match context.version.caps_outage_grace() {
                     true => Payload::ProgramExtended(stored::ProgramExtended {
                         program_id,
                         deadline_ms: program.deadline_ms(&rows.outages()?),

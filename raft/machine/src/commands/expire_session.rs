@@ -1,7 +1,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::version::EXTENSIONS_SINCE;
 use crate::{Answer, Lifetime, Payload, Rows, RowsExt, stored};
 
 /// Delete a session if its deadline has passed. If an outage has extended its life, list it under its new deadline.
@@ -29,7 +28,7 @@ impl CommandBody for ExpireSession {
                 Ok(Decision::unchanged(NOT_EXPIRED))
             }
             Some(session) if rows.is_alive(&*session, context.time_ms)? => {
-                let event = match context.version >= EXTENSIONS_SINCE {
+                let event = match context.version.caps_outage_grace() {
                     true => Payload::SessionExtended(stored::SessionExtended {
                         deadline_ms: session.deadline_ms(&rows.outages()?),
                     }),

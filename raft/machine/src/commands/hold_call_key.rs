@@ -23,7 +23,6 @@ pub struct HoldCallKey {
 impl CommandBody for HoldCallKey {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
-    const SINCE: u32 = 3;
 
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_scope(rows, context, &self.session_id)?;

@@ -34,7 +34,6 @@ impl ImportPart {
 
 impl CommandBody for ImportPart {
     const HAS_VALUES: bool = true;
-    const SINCE: u32 = 3;
 
     fn size_bytes(&self) -> usize {
         self.imported().size_bytes()

@@ -64,7 +64,7 @@ impl CommandBody for ImportSession {
         let mut events = Vec::with_capacity(2 + self.variables.len() + self.programs.len());
         let mut sessions = rows.head()?.sessions;
         if let Some(session) = rows.session(&self.session_id)? {
-            let is_replaced = context.version >= incomplete::SINCE
+            let is_replaced = context.version.protects_imports()
                 && incomplete::is_replaced(&session, self.ttl_ms)
                 && !rows.has_open_jobs(&session.id)?;
             let is_alive = rows.is_alive(&*session, context.time_ms)?;

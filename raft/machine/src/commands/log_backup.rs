@@ -14,7 +14,6 @@ impl CommandBody for LogBackup {
     const HAS_VALUES: bool = false;
     // This is when a backup matters most.
     const ALLOWED_WHEN_FULL: bool = true;
-    const SINCE: u32 = 6;
 
     fn decide(&self, _: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let (position, last) = (self.position, context.position - 1);

@@ -14,7 +14,6 @@ pub struct LogWorkerControl {
 
 impl CommandBody for LogWorkerControl {
     const HAS_VALUES: bool = false;
-    const SINCE: u32 = 6;
 
     fn size_bytes(&self) -> usize {
         self.action.len() + self.workers.iter().map(String::len).sum::<usize>()

@@ -53,7 +53,7 @@ mod unbind_worker;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Limits, Origin, Payload, Rejection, Rows, RowsError};
+use crate::{Answer, Limits, Origin, Payload, Rejection, Rows, RowsError, VERSIONS, Version};
 
 pub use add_dependency::DEPENDENCY_KINDS;
 pub use call::{CALL_OUTCOMES, CallReads};
@@ -75,13 +75,8 @@ trait CommandBody {
     const HAS_VALUES: bool;
     /// Whether it is accepted while the disks are nearly full: it frees space, keeps a session alive, or changes nodes.
     const ALLOWED_WHEN_FULL: bool = false;
-    /// The first version of the state machine that knows the command, see [`crate::VERSIONS`].
-    const SINCE: u32 = 1;
-
-    /// The first version that knows all parts of this command.
-    fn since(&self) -> u32 {
-        Self::SINCE
-    }
+    /// The lowest of the [`VERSIONS`] that knows the command.
+    const SINCE: u32 = *VERSIONS.start();
 
     /// Approximate size of its values, texts and lists, in bytes. Short names and ids do not count.
     fn size_bytes(&self) -> usize {
@@ -93,6 +88,9 @@ trait CommandBody {
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError>;
 }
 
+/// How many commands at the start of `added` all [`VERSIONS`] know. Later ones must state their version.
+const ADDED_TO_ALL_VERSIONS: usize = 29;
+
 macro_rules! commands {
     (
         of_sessions { $($session_module:ident::$session_command:ident,)* }
@@ -103,9 +101,13 @@ macro_rules! commands {
         $(pub use $module::$command;)*
         $(pub use $added_module::$added_command;)*
 
-        // Nodes of the first two versions do not know these commands.
         const _: () = {
-            $(assert!($added_command::SINCE > 2, "the command must state its SINCE");)*
+            let versions = [$($added_command::SINCE,)*];
+            let mut index = ADDED_TO_ALL_VERSIONS;
+            while index < versions.len() {
+                assert!(versions[index] > *VERSIONS.start(), "the command must state its SINCE");
+                index += 1;
+            }
         };
 
         /// A command of any kind.
@@ -134,12 +136,12 @@ macro_rules! commands {
                 }
             }
 
-            /// The first version of the state machine that knows the command. A node with a lower version stops at it.
+            /// The lowest of the [`VERSIONS`] that knows the command. A node with a lower version stops at it.
             pub fn since(&self) -> u32 {
                 match self {
-                    $(Self::$session_command(body) => body.since(),)*
-                    $(Self::$command(body) => body.since(),)*
-                    $(Self::$added_command(body) => body.since(),)*
+                    $(Self::$session_command(_) => $session_command::SINCE,)*
+                    $(Self::$command(_) => $command::SINCE,)*
+                    $(Self::$added_command(_) => $added_command::SINCE,)*
                 }
             }
 
@@ -201,7 +203,7 @@ macro_rules! commands {
 //
 //        impl CommandBody for RenameSession {
 //            const HAS_VALUES: bool = false;
-//            const SINCE: u32 = 3;
+//            const SINCE: u32 = 18;
 //
 // 2. Add a line to the end of `added`, which begins with `session` if the command has a field `session_id`, and with
 //    `cluster` otherwise:
@@ -300,8 +302,8 @@ pub struct Context<'a> {
     pub position: u64,
     /// Term of the log entry, and so of the leader that has accepted the command.
     pub term: u64,
-    /// Version of the state machine that decides, see [`crate::VERSIONS`].
-    pub version: u32,
+    /// Version of the state machine that decides.
+    pub version: Version,
     /// Limits that the leader added to the proposal.
     pub limits: &'a Limits,
     /// Who sent the request, and through which tool call.

@@ -29,7 +29,6 @@ impl CommandBody for PutUser {
     const HAS_VALUES: bool = false;
     // Invitations bring new disks, and a leaked token must end at any time.
     const ALLOWED_WHEN_FULL: bool = true;
-    const SINCE: u32 = 5;
 
     fn size_bytes(&self) -> usize {
         let texts = self.roles.iter().chain(&self.sessions);

@@ -9,8 +9,8 @@ use super::checks::{
 use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision, row_size};
 use crate::{
-    Answer, COMMITS_SINCE, Limits, Payload, Reason, Rejection, Rows, RowsExt, SessionRow, Value,
-    VariableRow, access, stored, types,
+    Answer, Limits, Payload, Reason, Rejection, Rows, RowsExt, SessionRow, Value, VariableRow,
+    access, stored, types,
 };
 
 /// Register a variable. If it exists with the same type, it keeps its id and gets a new version.
@@ -58,7 +58,7 @@ impl RegisterVariable {
     /// Whether the existing variable has the same type, or the command frees it or fixes its type.
     fn may_replace(&self, context: Context<'_>, variable: &VariableRow) -> bool {
         let (from, to) = (variable.type_name.as_str(), self.type_name.as_str());
-        from == to || (context.version >= COMMITS_SINCE && [from, to].contains(&types::ANY))
+        from == to || (context.version.has_any_type() && [from, to].contains(&types::ANY))
     }
 
     /// The event of the accepted command.

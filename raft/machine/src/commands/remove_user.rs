@@ -13,7 +13,6 @@ pub struct RemoveUser {
 impl CommandBody for RemoveUser {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
-    const SINCE: u32 = 5;
 
     fn decide(&self, rows: &dyn Rows, _: Context<'_>) -> Result<Decision, DecideError> {
         let existed = rows.users()?.contains_key(&self.name);

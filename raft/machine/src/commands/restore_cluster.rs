@@ -16,7 +16,6 @@ pub struct RestoreCluster {
 impl CommandBody for RestoreCluster {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
-    const SINCE: u32 = 6;
 
     fn decide(&self, _: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let restored = stored::ClusterRestored {

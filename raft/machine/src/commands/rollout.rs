@@ -8,7 +8,6 @@ use super::{CommandBody, Context, DecideError, Decision, PutPool};
 use crate::{
     Answer, HASH_BYTES, ID_BYTES_MAX, Payload, RELEASE_BYTES_MAX, RELEASE_PART_BYTES, Reason,
     Rejection, RejectionKind, Release, RolloutOutcome, Rows, RowsError, RowsExt as _, stored,
-    version::RELEASES_SINCE,
 };
 
 /// Make a release the candidate of a pool.
@@ -32,7 +31,6 @@ pub struct StageRelease {
 
 impl CommandBody for StageRelease {
     const HAS_VALUES: bool = false;
-    const SINCE: u32 = RELEASES_SINCE;
 
     fn size_bytes(&self) -> usize {
         self.definition_json.len()
@@ -95,7 +93,6 @@ pub struct PutReleasePart {
 
 impl CommandBody for PutReleasePart {
     const HAS_VALUES: bool = false;
-    const SINCE: u32 = RELEASES_SINCE;
 
     fn size_bytes(&self) -> usize {
         self.data.len()
@@ -143,7 +140,6 @@ pub struct EndRollout {
 impl CommandBody for EndRollout {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
-    const SINCE: u32 = RELEASES_SINCE;
 
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let release = candidate(rows, &self.pool)?;

@@ -8,8 +8,6 @@ use crate::{Reason, Rejection, SessionRow, VariableRow};
 
 /// Maximum size of the large parts of a row, in bytes. The storage codec allows 64 MiB for the whole row.
 const ROW_BYTES_MAX: u64 = (64 << 20) - (64 << 10);
-/// The first version of the state machine that checks it.
-const SINCE: u32 = 3;
 
 /// Check the size that the row of `name` will have.
 pub(super) fn check(
@@ -17,7 +15,7 @@ pub(super) fn check(
     name: &str,
     bytes: impl FnOnce() -> u64,
 ) -> Result<(), Rejection> {
-    if context.version < SINCE {
+    if !context.version.limits_row_sizes() {
         return Ok(());
     }
     let bytes = bytes();

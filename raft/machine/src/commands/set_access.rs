@@ -26,7 +26,9 @@ impl CommandBody for SetAccess {
         live_session(rows, context, &self.session_id)?;
         access::check_document(&self.access_json)?;
         let variable = find_variable(rows, &self.session_id, &self.identifier)?;
-        if context.version < 3 || !access::names_nobody(&variable.access_json) {
+        if !context.version.frees_orphaned_variables()
+            || !access::names_nobody(&variable.access_json)
+        {
             check_access(context, &variable)?;
         }
         row_size::check(context, &variable.name, || {

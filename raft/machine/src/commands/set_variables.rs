@@ -126,7 +126,7 @@ fn decide_one(
     // The request's metadata is added to each variable of the batch.
     let value_bytes = update.value.as_ref().map_or(0, Value::size_bytes);
     work.change(value_bytes + variable.documents_bytes() + metadata_bytes(&body.metadata) as u64)?;
-    if context.version >= 3 && body.updates.len() > 1 {
+    if context.version.limits_row_sizes() && body.updates.len() > 1 {
         work.replace(variable.value.size_bytes())?;
     }
     check_rules(&variable, update.rules_position)?;

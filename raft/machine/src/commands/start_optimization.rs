@@ -90,7 +90,7 @@ const NAME_BYTES_MAX: usize = 200;
 /// The id of a new optimization. Owners send it in a header, so it is short and has only printable ASCII characters.
 fn new_id(context: Context<'_>, name: &str) -> String {
     let position = context.position;
-    if context.version < 3 {
+    if !context.version.has_printable_optimization_ids() {
         return format!("opt_{name}_{position}");
     }
     let is_printable = |c: char| c.is_ascii_graphic() || c == ' ';

@@ -49,7 +49,7 @@ fn count_extensions(
     Ok(())
 }
 
-/// Use the older kind of row whenever it suffices, because the events of earlier releases must give the same bytes.
+/// Use the older kind of row whenever it suffices, because stored events must always give the same bytes.
 fn put(fold: &mut Fold<'_>, outages: OutagesRow) {
     let end_ms = outages.uncapped_end_ms;
     let row = match outages == OutagesRow::uncapped(end_ms) {

@@ -11,7 +11,7 @@ const LABEL: WorkerLabel<'static> = WorkerLabel {
 };
 
 #[test]
-fn events_get_the_parts_of_a_label_unless_the_node_has_removed_them() {
+fn events_get_the_parts_of_a_label() {
     let end = Body::EndCall(EndCall {
         worker: LABEL.encode(),
         ..call_end("s", "c")
@@ -20,21 +20,9 @@ fn events_get_the_parts_of_a_label_unless_the_node_has_removed_them() {
         worker: LABEL.encode(),
         ..call_record("c")
     }]);
-    for (body, is_removed) in [
-        (&end, false),
-        (&end, true),
-        (&records, false),
-        (&records, true),
-    ] {
-        let mut command = command("", body.clone());
+    for body in [end, records] {
+        let mut command = command("", body);
         command.origin.worker = LABEL.encode();
-        if is_removed {
-            command.remove_code();
-        }
-        let (code, version) = match is_removed {
-            true => ("", ""),
-            false => (LABEL.code, LABEL.tool_version),
-        };
         let event = Machine::with_session("s")
             .step(T0, &command)
             .events
@@ -42,12 +30,12 @@ fn events_get_the_parts_of_a_label_unless_the_node_has_removed_them() {
         let cause = &event.cause;
         assert_eq!(
             [&cause.worker, &cause.code, &cause.tool_version],
-            ["w", code, version]
+            ["w", LABEL.code, LABEL.tool_version]
         );
         let call = event.payload.calls()[0];
-        assert_eq!([call.worker, call.code], ["w", code]);
+        assert_eq!([call.worker, call.code], ["w", LABEL.code]);
         if let Payload::CallEnded(end) = &event.payload {
-            assert_eq!(end.tool_version, version);
+            assert_eq!(end.tool_version, LABEL.tool_version);
         }
     }
 }

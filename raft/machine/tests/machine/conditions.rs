@@ -1,8 +1,7 @@
 //! Commits that depend on the version and the value of a variable.
 
 use snakepit_machine::{
-    Answer, Body, CHAINS_SINCE, Commit, RejectionKind, SEEN_MAX, SeenVariable, Value,
-    VariableChange,
+    Answer, Body, Commit, RejectionKind, SEEN_MAX, SeenVariable, Value, VariableChange,
 };
 
 use crate::support::*;
@@ -117,13 +116,4 @@ fn conditions_and_seen_variables_share_a_limit() {
         RejectionKind::Invalid,
         "the commit depends on 257 variables, the limit is 256; hint: let it depend on the whole session",
     );
-}
-
-/// Nodes do not propose a command before all members have this version.
-#[test]
-fn conditions_need_version_8() {
-    let since = |changes| Body::Commit(commit(changes)).since();
-    assert_eq!(CHAINS_SINCE, 8);
-    assert_eq!(since(vec![set_to("a", int(1))]), 4);
-    assert_eq!(since(vec![set_to("a", int(1)), expect("a", 1, int(1))]), 8);
 }

@@ -228,7 +228,6 @@ fn the_oldest_items_are_dropped_after_the_change_of_the_end() {
         let list = change.action.list_mut().unwrap().clone();
         change.action = ChangeAction::TrimmedList { list, keep_last };
         let body = Body::Commit(commit(vec![change]));
-        assert_eq!(body.since(), 7);
         let effects = machine.run(T0, body);
         let Ok(Answer::Committed { lists, .. }) = &effects.outcome else {
             panic!("{effects:?}")

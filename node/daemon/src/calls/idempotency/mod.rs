@@ -30,7 +30,7 @@ use crate::dispatch::journal::{
 };
 use crate::failure::{Failure, request_id_reused, status_after_lost_attempt};
 use crate::messages::outcome::LoggedOutcome;
-use crate::request::{RequestContext, RequestPermit};
+use crate::request::{RequestContext, RequestPermit, stored_or_current};
 
 /// How often a retry polls for the end of the call that owns the key.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -162,21 +162,21 @@ impl Router {
 
     /// The prefix of the request ids for a call's key.
     async fn key_prefix(&self, call: &ToolCall) -> Result<String, Failure> {
-        // The first release didn't scope keys to principals. If the log has a call that this principal made under the
-        // unscoped key, keep using that prefix.
-        let legacy_prefix = call_prefix(&call.idempotency_key, None);
-        let first = RoundIds::new(&legacy_prefix, 1);
-        if let Some(Answer::CallStarted { position, .. }) =
-            self.journal.find_answer_locally(call, &first.start).await?
-            && self.journal.event_at(position).await?.principal.name == call.principal.name
-        {
-            return Ok(legacy_prefix);
-        }
+        let (key, principal) = (&call.idempotency_key, &call.principal.name);
+        let was_used_by_principal = |prefix: String| async move {
+            let start = RoundIds::new(&prefix, 1).start;
+            Ok(
+                match self.journal.find_answer_locally(call, &start).await? {
+                    Some(Answer::CallStarted { position, .. }) => {
+                        self.journal.event_at(position).await?.principal.name == *principal
+                    }
+                    _ => false,
+                },
+            )
+        };
         // Scope the key to the principal, or one user could fetch another's response.
-        Ok(call_prefix(
-            &call.idempotency_key,
-            Some(&call.principal.name),
-        ))
+        let (scoped, unscoped) = (call_prefix(key, Some(principal)), call_prefix(key, None));
+        stored_or_current(scoped, [unscoped], was_used_by_principal).await
     }
 
     /// Whether a call has an idempotency key under which a direct call has already started.

@@ -57,7 +57,7 @@ impl Router {
             let result = logged.await;
             let mut end = match &result {
                 Ok(return_value) => EndCall {
-                    // Store the return value here. If it were a chunk, an older node would resume it as a yielded
+                    // Store the return value here. If it were a chunk, a node would resume it as a yielded
                     // value.
                     result: (return_value.as_ref())
                         .map_or_else(Vec::new, ExecuteToolResponse::encode_to_vec),

@@ -280,7 +280,7 @@ impl JobStreamer {
         if attempt != self.offset.attempt {
             self.switch_to(attempt, 0).await;
         }
-        // A response has no count if the tool doesn't yield, or if the worker or node is from an older release.
+        // A response has no count if the tool doesn't yield, or if its worker doesn't number the items.
         let outcome = job.last_outcome();
         let has_responded = matches!(outcome, Some(LoggedOutcome::Ok | LoggedOutcome::Raised));
         let is_complete = !has_responded && self.fetch_remaining_items(job).await?;

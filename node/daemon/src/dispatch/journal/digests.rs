@@ -36,9 +36,9 @@ pub(super) fn arguments_digest(call: &ToolCall, canonicalize: bool) -> Vec<u8> {
     )
 }
 
-/// Every digest that the original of a retried call could have logged. There are several for two reasons. Earlier
-/// releases hash the JSON exactly as it was sent. And the original may have included any subset of the options,
-/// depending on the release and on which ones its version of the tool declared.
+/// Every digest that the original of a retried call could have logged. There are several for two reasons. Old logs
+/// have text digests, see `request::former_ids`. And the original may have included any subset of the options,
+/// depending on which ones its version of the tool declared.
 pub(crate) fn equivalent_digests(call: &ToolCall) -> Vec<Vec<u8>> {
     let is_sent = |name: &&str| call.optional_arguments.contains_key(*name);
     let sent_options: Vec<_> = SEMANTIC_OPTIONS.into_iter().filter(is_sent).collect();

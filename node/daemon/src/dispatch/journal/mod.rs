@@ -39,7 +39,7 @@ use self::records::RecordQueue;
 pub(crate) use self::stream_worker::StreamTimer;
 use crate::failure::{ErrorKind, Failure};
 use crate::locks::Locked as _;
-use crate::replica::{Replica, supports_value_digests};
+use crate::replica::Replica;
 use crate::tasks;
 
 /// How long to keep trying to log the completion of a call with an idempotency key, for example while there is no
@@ -157,8 +157,7 @@ impl CallJournal {
         let arguments = with_arguments.then(|| call.request.encode_to_vec());
         let mut context = self.replica.call_context(call)?;
         // Digests are only ever compared for calls with an idempotency key.
-        let uses_value_digest = !call.idempotency_key.is_empty()
-            && supports_value_digests(&self.replica, &context).await;
+        let uses_value_digest = !call.idempotency_key.is_empty();
         let start = StartCall {
             session_id: call.session_id().to_owned(),
             of_session: call.session_id().to_owned(),
@@ -174,7 +173,7 @@ impl CallJournal {
         };
         let origin = Arc::make_mut(&mut context.origin);
         request_id.clone_into(&mut origin.request_id);
-        // Set the event's `cause.call_id` to this call. Earlier releases don't, and `lost_calls` skips their starts.
+        // Set the event's `cause.call_id` to this call. `lost_calls` skips stored starts that lack it.
         call.call_id.clone_into(&mut origin.call_id);
         let proposed = self.replica.propose(&context, Body::StartCall(start));
         Ok(proposed.await?.1)

@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use snakepit_machine::{
-    Body, COMMITS_SINCE, CallRecord, Commit, CommittedCall, EndCall, ID_BYTES_MAX, Principal,
-    RECORDED_CALLS_MAX, RECORDED_READS_MAX, RecordCalls, WorkerLabel,
+    Body, CallRecord, Commit, CommittedCall, EndCall, ID_BYTES_MAX, Principal, RECORDED_CALLS_MAX,
+    RECORDED_READS_MAX, RecordCalls, WorkerLabel,
 };
 use snakepit_pool::{Reads, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
@@ -243,9 +243,6 @@ impl CallJournal {
 
     /// Writes a record as an event of its session. Returns the record if that isn't possible.
     async fn log_in_session(&self, record: CallRecord) -> Option<CallRecord> {
-        if self.replica.machine_version() < COMMITS_SINCE {
-            return Some(record);
-        }
         let principal = Principal {
             name: record.principal.clone(),
             verified: false,

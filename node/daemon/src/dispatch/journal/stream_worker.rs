@@ -69,7 +69,6 @@ pub(crate) fn prepend_worker_chunk(
 }
 
 fn worker_chunk(assigned: Assigned) -> ToolChunk {
-    // Send the parts separately, because earlier releases would log the whole label as the worker's id.
     let label = WorkerLabel::parse(&assigned.label);
     let metadata = [
         (POOL_KEY, assigned.pool),

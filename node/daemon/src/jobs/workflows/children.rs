@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use snakepit_machine::{CUTS_SINCE, JobRow, JobRows as _, JobState, Payload, check_job_name};
+use snakepit_machine::{JobRow, JobRows as _, JobState, Payload, check_job_name};
 use snakepit_storage::StateStore;
 
 use super::take_entry;
@@ -27,9 +27,6 @@ impl Jobs {
         parent: &JobRow,
         mut awaited: BTreeMap<String, u64>,
     ) -> Result<BTreeMap<String, u64>, Failure> {
-        if self.replica.machine_version() < CUTS_SINCE {
-            return Ok(awaited);
-        }
         let session_id = parent.session_id.clone();
         let read = self.replica.read_view(move |state, rows| {
             for (name, pinned) in &mut awaited {

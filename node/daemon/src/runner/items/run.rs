@@ -21,8 +21,6 @@ pub(super) struct Run {
     pub number: u32,
     /// The number of the next item.
     pub next: u64,
-    /// Whether the worker is from an older release, which sends only a sample of the items, unnumbered.
-    pub is_sampled: bool,
     /// The memory used by the pages.
     pub bytes: usize,
     pub is_finished: bool,
@@ -60,7 +58,6 @@ impl Run {
     }
 
     pub(super) fn push(&mut self, item: &Progress, item_bytes_max: usize) {
-        self.is_sampled |= item.number == 0;
         let Some(value) = item.value.as_ref().filter(|_| item.number > self.next) else {
             return;
         };
@@ -136,7 +133,7 @@ impl Run {
             first,
             items,
             more: next < self.next,
-            is_tracked: !self.is_sampled,
+            is_tracked: true,
         }
     }
 }

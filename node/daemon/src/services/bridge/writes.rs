@@ -15,13 +15,13 @@ use crate::replica::events::event_at;
 use crate::services::{Reply, Scope};
 use crate::telemetry::access::Kind;
 
-async fn register_command(
-    scope: &Scope,
-    request: RegisterVariableRequest,
-) -> Result<RegisterVariable, Failure> {
+fn register_command(request: RegisterVariableRequest) -> Result<RegisterVariable, Failure> {
     // Check the type first: if it is unknown, that error is clearer than one about the value.
     types::by_name(&request.r#type)?;
-    let type_name = resolve_type(scope, &request).await?;
+    let type_name = match request.free_type {
+        true => ANY.to_owned(),
+        false => request.r#type.clone(),
+    };
     let payload = &request.initial_binary_value;
     let value = decode_value(request.initial_value.as_ref(), payload)?;
     Ok(RegisterVariable {
@@ -39,7 +39,7 @@ pub(crate) async fn register_variable(
     scope: Scope,
     request: RegisterVariableRequest,
 ) -> Reply<RegisterVariableResponse> {
-    let body = register_command(&scope, request).await?;
+    let body = register_command(request)?;
     let name = body.name.clone();
     let (index, Answer::VariableRegistered { id, version }) =
         scope.propose(Body::RegisterVariable(body)).await?
@@ -63,7 +63,7 @@ pub(crate) async fn create_variable(
     scope: Scope,
     request: RegisterVariableRequest,
 ) -> Reply<RegisterVariableResponse> {
-    let body = register_command(&scope, request).await?;
+    let body = register_command(request)?;
     let (session_id, name) = (body.session_id, body.name);
     let variable = ImportedVariable {
         type_name: body.type_name,
@@ -108,21 +108,6 @@ async fn created_id(scope: &Scope, index: u64, session_id: String, name: String)
     };
     let read = replica.read_blocking(move |state| Ok(find(state)));
     read.await.ok()?
-}
-
-/// The type to register: `any` for a variable that accepts every value, otherwise the requested one. Until all nodes
-/// support `any`, such variables get the type of their initial value.
-async fn resolve_type(scope: &Scope, request: &RegisterVariableRequest) -> Result<String, Failure> {
-    let is_any = request.r#type == ANY;
-    if (request.free_type || is_any) && scope.supports_any_type(&request.session_id).await {
-        return Ok(ANY.to_owned());
-    }
-    if is_any {
-        return Err(Failure::Refused(
-            "not all nodes support the type any; hint: finish the upgrade of all nodes, or use another type".into(),
-        ));
-    }
-    Ok(request.r#type.clone())
 }
 
 pub(crate) async fn set_variable(

@@ -1,6 +1,8 @@
 //! Derives the request id of a write from its `Idempotency-Key` and its content. Without the content, a different write
 //! with the same key would get the first one's response.
 
+use std::future::ready;
+
 use prost_types::Any;
 use snakepit_json::canonical;
 use snakepit_machine::{Rejection, RowsExt as _};
@@ -10,7 +12,8 @@ use snakepit_proto::session::CommitRequest;
 use snakepit_proto::session::change::Change;
 
 use crate::failure::Failure;
-use crate::replica::{is_sealed, supports_value_digests};
+use crate::replica::is_sealed;
+use crate::request::stored_or_current;
 use crate::services::Scope;
 
 /// Methods whose request ids are never hashed with the session's encryption key. They carry no values to protect, and
@@ -102,20 +105,10 @@ pub(super) async fn derive(
             .iter()
             .any(|answered| answered.starts_with(id))
     };
-    if was_answered(&text_based_id) {
-        return Ok(text_based_id);
-    }
-    if was_answered(&value_based_id) {
-        return Ok(value_based_id);
-    }
-    if answered_request_ids.is_empty() {
-        let use_value_based_id =
-            text_based_id != value_based_id && supports_value_digests(replica, context).await;
-        return Ok(if use_value_based_id {
-            value_based_id
-        } else {
-            text_based_id
-        });
+    let is_stored = |id: String| ready(Ok(was_answered(&id)));
+    let id = stored_or_current(value_based_id, [text_based_id], is_stored).await?;
+    if answered_request_ids.is_empty() || was_answered(&id) {
+        return Ok(id);
     }
     Err(Failure::key_reused(
         "this Idempotency-Key was already used for a different request, which took effect; hint: retry requests \

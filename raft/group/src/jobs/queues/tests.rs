@@ -111,51 +111,6 @@ fn declining(
     }
 }
 
-#[test]
-fn every_job_reaches_the_only_pool_that_can_run_it_past_old_nodes() {
-    for seed in 0..500 {
-        let mut random = StdRng::seed_from_u64(seed);
-        let nodes = random.random_range(2..=5);
-        let mut requests: Vec<_> = (1..=nodes).map(|id| request(id, &mut random)).collect();
-        let store = store_with_session();
-        let index = JobIndex::follow(&store).unwrap();
-        // The node that each job needs. The other jobs can't run anywhere, and keep circulating.
-        let mut needs = BTreeMap::new();
-        for job in 0..random.random_range(1..=6) {
-            let pool = &requests[random.random_range(0..requests.len())];
-            let tool = &pool.tools[random.random_range(0..pool.tools.len())];
-            apply(&store, submit(&job.to_string(), &tool.name));
-            if random.random_bool(0.7) {
-                needs.insert(job.to_string(), pool.node_id);
-            }
-        }
-
-        let (mut queues, mut now) = (Queues::default(), Instant::now());
-        let longest = RESERVATION + Duration::from_millis(crate::jobs::old_nodes::JITTER_MS);
-        // Twice around, because reservations can still expire together by chance.
-        let deadline = now + longest * 2 * u32::try_from(nodes).unwrap();
-        while !needs.is_empty() {
-            assert!(now < deadline, "seed {seed}: {needs:?} never arrived");
-            queues.update(index.take_queue_changes(true), now);
-            requests.sort_by_cached_key(|request| queues.order_of(request, &index));
-            let mut is_idle = true;
-            for request in &requests {
-                for job in queues.choose(&store, &index, request, now, NOW_MS).unwrap() {
-                    is_idle = false;
-                    if needs.get(&job.name) == Some(&request.node_id) {
-                        needs.remove(&job.name);
-                        apply(&store, cancel(job.name));
-                    }
-                }
-            }
-            // A pool that got an answer asks again right away.
-            if is_idle {
-                now = queues.next_release().unwrap();
-            }
-        }
-    }
-}
-
 /// Without any time passing, and although the pools ask in any order, and decide only later.
 #[test]
 fn every_declined_job_reaches_the_pool_that_can_run_it_and_visits_none_twice() {
@@ -166,7 +121,6 @@ fn every_declined_job_reaches_the_pool_that_can_run_it_and_visits_none_twice() {
         let views = random.random_range(1..=3);
         for request in &mut requests {
             let view = random.random_range(0..views);
-            request.reports_declines = true;
             request.tools.iter_mut().for_each(|tool| tool.view = view);
         }
         let store = store_with_session();
@@ -206,7 +160,7 @@ fn every_declined_job_reaches_the_pool_that_can_run_it_and_visits_none_twice() {
 #[test]
 fn a_returned_job_does_not_bring_back_the_unsuited_ones_behind_it() {
     let mut pool = request(1, &mut StdRng::seed_from_u64(0));
-    (pool.reports_declines, pool.room, pool.tools[0].view) = (true, SLOT_SHARES, 7);
+    (pool.room, pool.tools[0].view) = (SLOT_SHARES, 7);
     let store = store_with_session();
     let index = JobIndex::follow(&store).unwrap();
     for name in ["skipped", "second", "third"] {

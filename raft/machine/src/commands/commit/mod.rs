@@ -18,8 +18,7 @@ use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision, EndCall, RecordCalls};
 use crate::types::Bounds;
 use crate::{
-    Answer, CHAINS_SINCE, COMMITS_SINCE, CallRecord, EndedCall, Limits, ListItems, Reason,
-    Rejection, Rows, SessionRow, TRIMS_SINCE, Value,
+    Answer, CallRecord, EndedCall, Limits, ListItems, Reason, Rejection, Rows, SessionRow, Value,
 };
 
 pub use self::lists::{ListChange, OpenedList};
@@ -167,16 +166,6 @@ impl CommittedCall {
 
 impl CommandBody for Commit {
     const HAS_VALUES: bool = true;
-    const SINCE: u32 = COMMITS_SINCE;
-
-    fn since(&self) -> u32 {
-        let since = |change: &VariableChange| match change.action {
-            ChangeAction::Expect { .. } => CHAINS_SINCE,
-            ChangeAction::TrimmedList { .. } => TRIMS_SINCE,
-            _ => Self::SINCE,
-        };
-        self.changes.iter().map(since).max().unwrap_or(Self::SINCE)
-    }
 
     fn size_bytes(&self) -> usize {
         let seen = self.seen.iter().map(|seen| seen.name.len() + seen.id.len());

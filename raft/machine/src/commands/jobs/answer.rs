@@ -4,9 +4,7 @@ use super::check_name_length;
 use crate::commands::call::check_size;
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{
-    Answer, JobRows as _, Payload, Rejection, RejectionKind, Rows, WORKFLOWS_SINCE, stored,
-};
+use crate::{Answer, JobRows as _, Payload, Rejection, RejectionKind, Rows, stored};
 
 /// Answer a workflow's question, on behalf of the command's principal.
 ///
@@ -30,7 +28,6 @@ pub struct AnswerJob {
 
 impl CommandBody for AnswerJob {
     const HAS_VALUES: bool = true;
-    const SINCE: u32 = WORKFLOWS_SINCE;
 
     fn size_bytes(&self) -> usize {
         self.value.len()

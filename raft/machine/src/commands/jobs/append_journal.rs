@@ -9,10 +9,9 @@ use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
 use crate::limits::{JOB_JOINERS_MAX, JOURNAL_BATCH_MAX, QUESTION_GLOBS_MAX, WORKFLOW_WAITS_MAX};
 use crate::stored::{JobEntryRecorded, WaitCondition};
-use crate::version::APPROVALS_SINCE;
 use crate::{
-    CUTS_SINCE, EntryPhase, JOB_WAITERS_MAX, JOURNAL_ENTRIES_MAX, JobRow, JobRows as _, OPEN_EPOCH,
-    OpenWait, Payload, Reason, Rejection, Row, RowKey, Rows, WORKFLOWS_SINCE, WorkflowRow,
+    EntryPhase, JOB_WAITERS_MAX, JOURNAL_ENTRIES_MAX, JobRow, JobRows as _, OPEN_EPOCH, OpenWait,
+    Payload, Reason, Rejection, Row, RowKey, Rows, Version, WorkflowRow,
 };
 
 /// Append entries to the journal of the workflow whose attempt sends this, and commit the writes and submits of the last one.
@@ -39,7 +38,6 @@ pub struct AppendJournal {
 
 impl CommandBody for AppendJournal {
     const HAS_VALUES: bool = true;
-    const SINCE: u32 = WORKFLOWS_SINCE;
 
     fn size_bytes(&self) -> usize {
         self.entries_bytes() + self.changes.size_bytes()
@@ -205,10 +203,10 @@ impl AppendJournal {
 }
 
 /// See [`AppendJournal::entries`].
-fn unpack_exclusion(entry: &mut JobEntryRecorded, version: u32) {
+fn unpack_exclusion(entry: &mut JobEntryRecorded, version: Version) {
     // Only the node that has proposed the command could see a value in this field.
     entry.exclude_submitter = false;
-    if version < APPROVALS_SINCE {
+    if !version.remembers_first_principals() {
         return;
     }
     if let Some(wait) = &mut entry.wait
@@ -224,7 +222,7 @@ fn check_entry(
     entry: &JobEntryRecorded,
     length: u32,
     workflow: &WorkflowRow,
-    version: u32,
+    version: Version,
 ) -> Result<EntryPhase, Rejection> {
     check_texts(&[
         ("kind", &entry.kind),
@@ -232,7 +230,7 @@ fn check_entry(
         ("outcome", &entry.outcome),
     ])?;
     let phase = EntryPhase::from_name(&entry.phase).filter(|_| entry.start <= length);
-    let phase = phase.filter(|phase| *phase != EntryPhase::Cut || version >= CUTS_SINCE);
+    let phase = phase.filter(|phase| *phase != EntryPhase::Cut || version.has_cuts());
     let phase = phase.ok_or_else(|| {
         Rejection::invalid("a journal entry has an unknown phase or start; hint: upgrade all nodes")
     })?;

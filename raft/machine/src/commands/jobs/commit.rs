@@ -7,10 +7,7 @@ use crate::commands::call::check_outcome;
 use crate::commands::checks::check_id;
 use crate::commands::commit::Draft;
 use crate::commands::{CommandBody, Context, DecideError, Decision, Work};
-use crate::{
-    Answer, Commit, CommittedCall, JOBS_SINCE, JobRows as _, Limits, PACING_SINCE, Reason,
-    Rejection, Rows,
-};
+use crate::{Answer, Commit, CommittedCall, JobRows as _, Limits, Reason, Rejection, Rows};
 
 /// Change variables, end an attempt and submit jobs, in this order and in one step. If one part is refused, nothing
 /// changes. The end comes before the submits, so that a job can succeed and give its name to its successor.
@@ -50,21 +47,12 @@ pub struct EndAttempt {
 }
 
 impl EndAttempt {
-    /// An outcome from [`PACING_SINCE`]: like `raised`, but any job gets another attempt, and uses no retry.
+    /// An outcome like `raised`, but any job gets another attempt, and uses no retry.
     pub const LATER: &'static str = super::LATER;
 }
 
 impl CommandBody for CommitJobs {
     const HAS_VALUES: bool = true;
-    const SINCE: u32 = JOBS_SINCE;
-
-    fn since(&self) -> u32 {
-        let own = match &self.end {
-            Some(end) if end.outcome == EndAttempt::LATER => PACING_SINCE,
-            _ => Self::SINCE,
-        };
-        self.commit.since().max(own)
-    }
 
     fn size_bytes(&self) -> usize {
         let submit: usize = self.submit.iter().map(SubmitJob::size_bytes).sum();
@@ -117,7 +105,7 @@ impl CommandBody for CommitJobs {
 
 impl CommitJobs {
     fn check_end(&self, end: &EndAttempt, context: Context<'_>) -> Result<(), Rejection> {
-        if end.outcome != EndAttempt::LATER || context.version < PACING_SINCE {
+        if end.outcome != EndAttempt::LATER || !context.version.postpones_attempts() {
             check_outcome(&end.outcome, "")?;
         }
         match &self.commit.call {

@@ -7,8 +7,8 @@ use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
 use crate::stored::JobEntryRecorded;
 use crate::{
-    CUTS_SINCE, Commit, EntryPhase, JOURNAL_ENTRIES_MAX, JobRow, JobRows as _, JobState, Payload,
-    Rejection, Rows,
+    Commit, EntryPhase, JOURNAL_ENTRIES_MAX, JobRow, JobRows as _, JobState, Payload, Rejection,
+    Rows,
 };
 
 /// Append a cut to the journal of a workflow that isn't running, and wake or resubmit it.
@@ -40,7 +40,6 @@ pub struct CutJournal {
 
 impl CommandBody for CutJournal {
     const HAS_VALUES: bool = true;
-    const SINCE: u32 = CUTS_SINCE;
 
     fn size_bytes(&self) -> usize {
         let resubmit = self.resubmit.as_ref().map_or(0, SubmitJob::size_bytes);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::{LATER, short_reason};
 use crate::commands::Context;
 use crate::{
-    AttemptRow, ISOLATION_SINCE, JOB_LOSSES_MAX, JobOutcome, JobRow, JobRows as _, JobRules,
-    Payload, Postponement, Rows, RowsError, stored,
+    AttemptRow, JOB_LOSSES_MAX, JobOutcome, JobRow, JobRows as _, JobRules, Payload, Postponement,
+    Rows, RowsError, stored,
 };
 
 /// The pause after the second loss, in milliseconds. It doubles with each further one.
@@ -15,7 +15,7 @@ const LOSS_PAUSE_MS: u64 = 1_000;
 const LOSS_PAUSE_MS_MAX: u64 = 10 * 60 * 1_000;
 
 impl JobRules {
-    /// Number of lost attempts with which a repeatable job fails. Before [`ISOLATION_SINCE`], it is [`JOB_LOSSES_MAX`].
+    /// Number of lost attempts with which a repeatable job fails. Before version 10, it is [`JOB_LOSSES_MAX`].
     pub fn losses_max(&self) -> u32 {
         JOB_LOSSES_MAX.max(self.retries.saturating_add(1))
     }
@@ -96,9 +96,9 @@ impl<'a> Ending<'a> {
     /// The pause before a lost job starts again, in milliseconds; `None` if it does not.
     fn pause_after_loss(&self, rules: &JobRules) -> Option<u64> {
         let earlier = self.job.losses;
-        let (losses_max, pause_ms) = match self.context.version {
-            ISOLATION_SINCE.. => (rules.losses_max(), loss_pause_ms(self.job)),
-            _ => (JOB_LOSSES_MAX, 0),
+        let (losses_max, pause_ms) = match self.context.version.backs_off_lost_jobs() {
+            true => (rules.losses_max(), loss_pause_ms(self.job)),
+            false => (JOB_LOSSES_MAX, 0),
         };
         (rules.repeatable && earlier + 1 < losses_max).then_some(pause_ms)
     }

@@ -1,6 +1,6 @@
 //! The commands of jobs, and what jobs forbid to other commands.
 //!
-//! The first five are rejected with `Refused` before [`JOBS_SINCE`].
+//! The first five are rejected with `Refused` before version 9.
 
 mod answer;
 mod append_journal;
@@ -40,8 +40,8 @@ pub use self::wake::WakeJob;
 
 use super::{Body, Context, DecideError};
 use crate::{
-    ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JOB_REASON_BYTES_MAX, JOB_RETRIES_MAX, JOBS_SINCE,
-    JobRows as _, Rejection, Rows, attempt_of,
+    ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JOB_REASON_BYTES_MAX, JOB_RETRIES_MAX, JobRows as _,
+    Rejection, Rows, attempt_of,
 };
 
 /// See [`EndAttempt::LATER`].
@@ -67,7 +67,7 @@ pub(crate) fn check_fence(
             | Body::StartPacedJob(_)
     );
     if is_exempt
-        || context.version < JOBS_SINCE
+        || !context.version.has_jobs()
         || (call_id.len() <= ID_BYTES_MAX && rows.attempt(call_id)?.is_some())
     {
         return Ok(());
@@ -102,12 +102,12 @@ pub(super) fn check_no_open_jobs(
 }
 
 fn check_version(context: Context<'_>) -> Result<(), Rejection> {
-    if context.version >= JOBS_SINCE {
+    if context.version.has_jobs() {
         return Ok(());
     }
     Err(Rejection::refused(format!(
-        "jobs need version {JOBS_SINCE} of the state machine, and the cluster has {}; hint: upgrade all nodes",
-        context.version
+        "jobs need version 9 of the state machine, and the cluster has {}; hint: upgrade all nodes",
+        context.version.0
     )))
 }
 

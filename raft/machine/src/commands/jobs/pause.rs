@@ -2,9 +2,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{check_version, short_reason};
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{
-    Answer, JOBS_SINCE, JobRows as _, NODES_MAX, Payload, Reason, Rejection, Rows, stored,
-};
+use crate::{Answer, JobRows as _, NODES_MAX, Payload, Reason, Rejection, Rows, stored};
 
 /// Let one node or all nodes start no more jobs, or start them again. Running attempts go on, and jobs still become ready.
 ///
@@ -25,7 +23,6 @@ pub struct PauseJobs {
 impl CommandBody for PauseJobs {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
-    const SINCE: u32 = JOBS_SINCE;
 
     fn size_bytes(&self) -> usize {
         self.reason.len()

@@ -4,8 +4,7 @@ use crate::commands::call::{check_digest, check_size};
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
 use crate::{
-    Answer, JOB_STEPS_MAX, JobRows as _, OPEN_EPOCH, PACING_SINCE, Payload, Reason, Rejection,
-    Rows, stored,
+    Answer, JOB_STEPS_MAX, JobRows as _, OPEN_EPOCH, Payload, Reason, Rejection, Rows, stored,
 };
 
 /// Store the result of a step for the job whose attempt sends this. The first result for a digest stays, so a copy does no
@@ -29,7 +28,6 @@ pub struct PutStep {
 
 impl CommandBody for PutStep {
     const HAS_VALUES: bool = true;
-    const SINCE: u32 = PACING_SINCE;
 
     fn size_bytes(&self) -> usize {
         self.result.len()

@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 use super::check_name_length;
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, ISOLATION_SINCE, JobPlace, JobRows as _, Payload, Rows, stored};
+use crate::{Answer, JobPlace, JobRows as _, Payload, Rows, stored};
 
 /// A job that was only guessed to be serial stops being so, because its tool is known now. It leaves the line of its
 /// session, and otherwise stays where it is. A copy does no harm, however late it is.
@@ -23,7 +23,6 @@ pub struct ReleaseJob {
 
 impl CommandBody for ReleaseJob {
     const HAS_VALUES: bool = false;
-    const SINCE: u32 = ISOLATION_SINCE;
 
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_id("session_id", &self.session_id)?;

@@ -5,7 +5,7 @@ use crate::commands::call::check_texts;
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
 use crate::{
-    Answer, JOBS_SINCE, JobPlace, JobRow, JobRows as _, JobRules, Payload, Reason, Rejection, Rows,
+    Answer, JobPlace, JobRow, JobRows as _, JobRules, Payload, Reason, Rejection, Rows,
     attempt_node, stored,
 };
 
@@ -41,7 +41,6 @@ pub struct StartJob {
 
 impl CommandBody for StartJob {
     const HAS_VALUES: bool = false;
-    const SINCE: u32 = JOBS_SINCE;
 
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_version(context)?;

@@ -2,7 +2,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{StartJob, StartPacedJob};
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{EAGER_STARTS_SINCE, JobRow, JobRows as _, Rate, Rejection, Rows};
+use crate::{JobRow, JobRows as _, Rate, Rejection, Rows};
 
 /// Like [`StartJob`], for the job that the previous command in the log entry has submitted.
 ///
@@ -20,7 +20,6 @@ pub struct StartNewJob {
 
 impl CommandBody for StartNewJob {
     const HAS_VALUES: bool = false;
-    const SINCE: u32 = EAGER_STARTS_SINCE;
 
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let start = StartJob {

@@ -2,7 +2,7 @@ use serde::{Deserialize, Serialize};
 
 use super::StartJob;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{JobRows as _, PACING_SINCE, Payload, Rate, Reason, Rejection, Rows};
+use crate::{JobRows as _, Payload, Rate, Reason, Rejection, Rows};
 
 /// Like [`StartJob`], for a tool with a rate limit. It is also rejected with `Exhausted` if the limit allows no run now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +15,6 @@ pub struct StartPacedJob {
 
 impl CommandBody for StartPacedJob {
     const HAS_VALUES: bool = false;
-    const SINCE: u32 = PACING_SINCE;
 
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let mut decision = self.start.decide(rows, context)?;

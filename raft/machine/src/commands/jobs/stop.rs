@@ -6,10 +6,9 @@ use super::ending::{Ending, cancelled};
 use super::{check_name_length, check_version};
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::version::STOPS_SINCE;
 use crate::{
-    Answer, JOBS_SINCE, JOBS_STOPPED_MAX, JobOutcome, JobRow, JobRows as _, Payload, Postponement,
-    Reason, Rejection, Rows, RowsError, stored,
+    Answer, JOBS_STOPPED_MAX, JobOutcome, JobRow, JobRows as _, Payload, Postponement, Reason,
+    Rejection, Rows, RowsError, stored,
 };
 
 /// End jobs of one session, or their attempts, without a result. It works on full disks and after an erasure.
@@ -72,14 +71,6 @@ pub enum StopOutcome {
 impl CommandBody for StopJobs {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
-    const SINCE: u32 = JOBS_SINCE;
-
-    fn since(&self) -> u32 {
-        match self.outcome {
-            StopOutcome::Requested => STOPS_SINCE,
-            _ => Self::SINCE,
-        }
-    }
 
     fn size_bytes(&self) -> usize {
         let jobs = self.jobs.iter();

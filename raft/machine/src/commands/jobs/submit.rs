@@ -11,11 +11,10 @@ use crate::commands::checks::{check_id, check_metadata, metadata_bytes};
 use crate::commands::commit::Draft;
 use crate::commands::{Context, DecideError, Work};
 use crate::job_lookup::Waiters;
-use crate::version::APPROVALS_SINCE;
 use crate::{
-    DIGEST_BYTES, EVENT_BYTES, ISOLATION_SINCE, JOB_DEPENDENTS_MAX, JOBS_AWAITED_MAX, JobOptions,
-    JobRow, JobRows as _, JobState, Limits, Payload, Reason, Rejection, Rows, check_job_name,
-    stored, submit_digest,
+    DIGEST_BYTES, EVENT_BYTES, JOB_DEPENDENTS_MAX, JOBS_AWAITED_MAX, JobOptions, JobRow,
+    JobRows as _, JobState, Limits, Payload, Reason, Rejection, Rows, check_job_name, stored,
+    submit_digest,
 };
 
 /// A new job in [`CommitJobs`](crate::CommitJobs). It acts for the principal of the command. The rejections are:
@@ -44,7 +43,7 @@ pub struct SubmitJob {
     /// the options as the caller gave them, but nothing that the node adds, such as `key` or the first time of `cron`.
     pub digest: Vec<u8>,
     /// Metadata for its calls, never encrypted: at most `metadata_bytes_max`. Only the event has it. From
-    /// [`ISOLATION_SINCE`], a serial job can have [`SERIAL_GUESS`](crate::SERIAL_GUESS) here.
+    /// version 10, a serial job can have [`SERIAL_GUESS`](crate::SERIAL_GUESS) here.
     pub metadata: BTreeMap<String, String>,
     /// What the submit overrides: at most [`crate::JOB_RETRIES_MAX`] retries.
     pub options: JobOptions,
@@ -100,7 +99,7 @@ impl SubmitJob {
         let due_ms = self.due_ms(context)?;
         work.change(self.size_bytes() as u64)?;
         let existing = draft.job(session_id, &self.name)?;
-        let is_isolated = context.version >= ISOLATION_SINCE;
+        let is_isolated = context.version.remembers_submitters();
         let is_retry = is_isolated && matches!(self.replace, Replace::EndedAt(_));
         let origin = if is_retry {
             existing.as_deref()
@@ -170,14 +169,14 @@ impl SubmitJob {
         };
         let user = origin.submitter();
         let principal = origin.first_principal();
-        let suffix = match context.version {
-            APPROVALS_SINCE..
-                if user != self.user || principal != context.origin.principal.name =>
-            {
-                format!("/{user}/{principal}")
-            }
-            ISOLATION_SINCE.. if user != self.user => format!("/{user}"),
-            _ => String::new(),
+        let is_other_user = user != self.user;
+        let is_other_caller = is_other_user || principal != context.origin.principal.name;
+        let suffix = if is_other_caller && context.version.remembers_first_principals() {
+            format!("/{user}/{principal}")
+        } else if is_other_user && context.version.remembers_submitters() {
+            format!("/{user}")
+        } else {
+            String::new()
         };
         [&self.digest[..], suffix.as_bytes()].concat()
     }

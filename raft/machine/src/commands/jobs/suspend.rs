@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 use super::CommitJobs;
 use super::ending::{Ending, running_job};
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{JobOutcome, JobRows as _, Payload, Postponement, Rows, WORKFLOWS_SINCE};
+use crate::{JobOutcome, JobRows as _, Payload, Postponement, Rows};
 
 /// How long a blocked workflow waits before it tries again by itself, in milliseconds.
 const BLOCKED_PAUSE_MS: u64 = 3_600_000;
@@ -36,7 +36,6 @@ pub enum Suspension {
 
 impl CommandBody for SuspendWorkflow {
     const HAS_VALUES: bool = true;
-    const SINCE: u32 = WORKFLOWS_SINCE;
 
     fn size_bytes(&self) -> usize {
         self.end.size_bytes()

@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 use super::check_name_length;
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, JobPlace, JobRows as _, Payload, Rows, WORKFLOWS_SINCE, stored};
+use crate::{Answer, JobPlace, JobRows as _, Payload, Rows, stored};
 
 /// Give a blocked workflow another attempt now. A copy does no harm.
 ///
@@ -18,7 +18,6 @@ pub struct UnblockJob {
 
 impl CommandBody for UnblockJob {
     const HAS_VALUES: bool = false;
-    const SINCE: u32 = WORKFLOWS_SINCE;
 
     fn decide(&self, rows: &dyn Rows, _: Context<'_>) -> Result<Decision, DecideError> {
         check_id("session_id", &self.session_id)?;

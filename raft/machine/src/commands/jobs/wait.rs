@@ -3,7 +3,6 @@ use serde::{Deserialize, Serialize};
 use super::CommitJobs;
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::version::WAITS_SINCE;
 use crate::{
     JOB_WAITERS_MAX, JOBS_WOKEN_MAX, JobRows as _, JobWait, Payload, Postponement, Reason,
     Rejection, Rows, RowsExt as _,
@@ -28,7 +27,6 @@ pub struct WaitJob {
 
 impl CommandBody for WaitJob {
     const HAS_VALUES: bool = true;
-    const SINCE: u32 = WAITS_SINCE;
 
     fn size_bytes(&self) -> usize {
         self.end.size_bytes()

@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 use super::{check_name_length, check_version};
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, JOBS_SINCE, JobRows as _, Payload, Rows, stored};
+use crate::{Answer, JobRows as _, Payload, Rows, stored};
 
 /// Let a job go on if the time for which it waits has come. A copy does no harm, however late it is.
 ///
@@ -18,7 +18,6 @@ pub struct WakeJob {
 
 impl CommandBody for WakeJob {
     const HAS_VALUES: bool = false;
-    const SINCE: u32 = JOBS_SINCE;
 
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_version(context)?;

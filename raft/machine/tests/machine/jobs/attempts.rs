@@ -1,8 +1,8 @@
 //! Starts, retries, losses and pauses.
 
 use snakepit_machine::{
-    Body, CommittedCall, JOB_LOSSES_MAX, JOBS_SINCE, JOBS_STOPPED_MAX, JobRows as _, JobRules,
-    JobWait, NODES_MAX, StartJob, StopJobs, StopOutcome, attempt_node, attempt_of,
+    Body, CommittedCall, JOB_LOSSES_MAX, JOBS_STOPPED_MAX, JobRows as _, JobRules, JobWait,
+    NODES_MAX, StartJob, StopJobs, StopOutcome, attempt_node, attempt_of,
 };
 
 use super::*;
@@ -207,7 +207,7 @@ fn jobs_that_are_lost_together_return_apart() {
 #[test]
 fn in_the_first_version_of_jobs_the_fifth_loss_fails_a_job_without_pauses() {
     let mut machine = with_jobs(vec![job("a")]);
-    machine.version = Some(JOBS_SINCE);
+    machine.version = Some(9);
     let rules = JobRules {
         retries: 20,
         ..REPEATABLE

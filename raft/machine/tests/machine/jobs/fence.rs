@@ -1,6 +1,6 @@
 //! Only the running attempt of a job can write.
 
-use snakepit_machine::{Body, JOBS_SINCE, StopOutcome};
+use snakepit_machine::{Body, StopOutcome};
 
 use super::*;
 
@@ -72,6 +72,6 @@ fn older_versions_have_no_fence() {
     let mut machine = Machine::with_session("s");
     let write = from_call("job:1:x", "", increment());
     assert_refused(&machine.step(T0, &write), RejectionKind::Fenced, "job:1:x");
-    machine.version = Some(JOBS_SINCE - 1);
+    machine.version = Some(8);
     machine.step(T0, &write).outcome.unwrap();
 }

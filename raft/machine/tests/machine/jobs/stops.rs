@@ -15,7 +15,6 @@ fn request() -> Body {
 
 #[test]
 fn a_stop_marks_a_running_job_once_and_cancels_any_other() {
-    assert_eq!((request().since(), cancel("a").since()), (11, 9));
     let mut machine = with_jobs(vec![job("a")]);
     assert_eq!(event_names(&machine.accept(T0, request())), ["JobEnded"]);
     assert_eq!(machine.place("a"), CANCELLED);

@@ -1,8 +1,8 @@
 //! Names, limits, and submits in transactions.
 
 use snakepit_machine::{
-    Body, EraseSubject, JOB_REASON_BYTES_MAX, JOBS_SINCE, JobOptions, Limits, Payload, PutSubject,
-    Replace, SeenVariable, StopOutcome,
+    Body, EraseSubject, JOB_REASON_BYTES_MAX, JobOptions, Limits, Payload, PutSubject, Replace,
+    SeenVariable, StopOutcome,
 };
 
 use super::*;
@@ -284,7 +284,7 @@ fn after_an_erasure_jobs_can_only_be_stopped() {
 #[test]
 fn the_commands_need_their_version_and_two_work_on_full_disks() {
     let mut machine = with_jobs(vec![job("a")]);
-    machine.version = Some(JOBS_SINCE - 1);
+    machine.version = Some(8);
     for (body, has_values, works_when_full) in [
         (submit(vec![job("b")]), true, false),
         (Body::StartJob(machine.claim("a", ONCE)), false, false),
@@ -293,8 +293,8 @@ fn the_commands_need_their_version_and_two_work_on_full_disks() {
         (pause(0, true), false, true),
     ] {
         assert_eq!(
-            (body.since(), body.has_values(), body.is_allowed_when_full()),
-            (JOBS_SINCE, has_values, works_when_full)
+            (body.has_values(), body.is_allowed_when_full()),
+            (has_values, works_when_full)
         );
         assert_refused(
             &machine.run(T0, body),

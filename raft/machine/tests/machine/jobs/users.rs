@@ -1,6 +1,6 @@
 //! Whose a job is, and who has submitted it.
 
-use snakepit_machine::{Body, JOBS_SINCE, Replace};
+use snakepit_machine::{Body, Replace};
 
 use super::*;
 
@@ -28,7 +28,7 @@ fn the_cancelled_job_of_another_user_does_not_stand_for_a_submit() {
     machine.accept(T0, cancel("a"));
     let effects = machine.run(T0, submit(vec![of("bob", "a")]));
     assert_refused(&effects, RejectionKind::AlreadyExists, "another user");
-    machine.version = Some(JOBS_SINCE);
+    machine.version = Some(9);
     machine
         .run(T0, submit(vec![of("bob", "a")]))
         .assert_answer(committed());

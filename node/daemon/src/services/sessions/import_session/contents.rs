@@ -21,12 +21,8 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    pub fn new(
-        export: &SessionExport,
-        supports_any_type: bool,
-        value_bytes_max: u64,
-    ) -> Result<Self, Failure> {
-        let mut variables = variables(export, supports_any_type)?;
+    pub fn new(export: &SessionExport, value_bytes_max: u64) -> Result<Self, Failure> {
+        let mut variables = variables(export)?;
         let mut lists = Vec::new();
         for (name, variable) in &mut variables {
             if let Value::List(text) = &mut variable.value
@@ -56,17 +52,14 @@ impl Contents {
     }
 }
 
-/// Decodes an export's variables. Without `supports_any_type`, those of type `any` get the type of their value.
-fn variables(
-    export: &SessionExport,
-    supports_any_type: bool,
-) -> Result<BTreeMap<String, ImportedVariable>, Failure> {
+/// Decodes an export's variables.
+fn variables(export: &SessionExport) -> Result<BTreeMap<String, ImportedVariable>, Failure> {
     let mut variables = BTreeMap::new();
     for variable in &export.variables {
         let value = decode_value(variable.value.as_ref(), &variable.binary_value)
             .map_err(|error| Failure::Invalid(format!("variable {}: {error}", variable.name)))?;
         let imported = ImportedVariable {
-            type_name: match variable.free_type && supports_any_type {
+            type_name: match variable.free_type {
                 true => ANY.to_owned(),
                 false => variable.r#type.clone(),
             },

@@ -14,7 +14,7 @@ use crate::services::{Reply, Scope};
 mod contents;
 mod steps;
 
-/// The format version of a multi-part export. Older releases reject it.
+/// The format version of a multi-part export.
 const PART_FORMAT: u32 = 2;
 
 /// The new session's provenance: the exported session, plus the position if a past state was exported.
@@ -72,10 +72,8 @@ pub(crate) async fn import_session(
         let subjects = &scope.node.subjects;
         subjects.subject_key(&scope.context, &subject).await?;
     }
-    let has_any = export.variables.iter().any(|variable| variable.free_type);
-    let supports_any_type = has_any && scope.supports_any_type(&session_id).await;
     let value_bytes_max = replica.settings.limits.value_bytes_max;
-    let contents = Contents::new(&export, supports_any_type, value_bytes_max)?;
+    let contents = Contents::new(&export, value_bytes_max)?;
     let config = export.config.unwrap_or_default();
     let default_ttl_s = replica.settings.session.default_ttl_s;
     let body = ImportSession {

@@ -24,7 +24,7 @@ const UNKNOWN_SOURCE: &str = "an export without an id";
 pub(super) struct Part {
     pub is_first: bool,
     pub is_last: bool,
-    /// From the request; 0 if the client predates import ids.
+    /// From the request; 0 if the client sends none.
     pub import_id: u64,
 }
 
@@ -66,14 +66,10 @@ pub(super) async fn import(
         }
     }
     let fits_one_command = part.is_first && part.is_last && steps.is_empty();
-    let supports_finalize = !fits_one_command
-        && replica
-            .supports(&scope.context, &session_id, finalize.since())
-            .await;
     let mut index = 0;
     if let Some(mut first_command) = first_command {
-        if supports_finalize {
-            // Older clients don't send the import's id with later parts. Such an import is called anonymous.
+        if !fits_one_command {
+            // A client needn't send the import's id with later parts. Such an import is called anonymous.
             let is_anonymous = !part.is_last && part.import_id == 0;
             import_id = incomplete::new_id(ttl_ms, stable_random(scope), is_anonymous, &limits);
             first_command.ttl_ms = import_id.unwrap_or(ttl_ms);
@@ -87,7 +83,7 @@ pub(super) async fn import(
         };
         index = creation_index;
     }
-    if supports_finalize && part.is_last {
+    if !fits_one_command && part.is_last {
         steps.push(finalize);
     }
     if let Some(id) = import_id {

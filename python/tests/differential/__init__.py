@@ -1,1 +1,1 @@
-"""Runs the same programs with earlier Python packages and with today's."""
+"""Continues, with today's package, the jobs whose steps earlier Python packages have stored."""

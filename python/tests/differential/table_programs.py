@@ -5,19 +5,16 @@ from typing import Any
 import pandas as pd
 
 import snakepit
-from snakepit import Session, durable, step, tool, workflow
+from snakepit import Session, durable, step, workflow
 
 ID = 1234567890123456789
-
-
-@tool
-def package() -> str:
-    return snakepit.__file__
+MISREAD = {"user": [ID, None]}
+DECADES_S = 50 * 365 * 86400
 
 
 @step
 def pay(user: str) -> list[str]:
-    return [user, snakepit.__file__]
+    return [user, snakepit.__version__]
 
 
 @step
@@ -48,12 +45,12 @@ def job_with_result(session: Session) -> Any:
 @workflow
 def workflow_with_argument(session: Session, users: pd.DataFrame) -> Any:
     paid = pay_first(users)
-    session.wait_for("go", timeout_s=3600, by="*")
+    session.wait_for("go", timeout_s=DECADES_S, by="*")
     return paid
 
 
 @workflow
 def workflow_with_result(session: Session) -> Any:
     paid = pay_first(load())
-    session.wait_for("go", timeout_s=3600, by="*")
+    session.wait_for("go", timeout_s=DECADES_S, by="*")
     return paid

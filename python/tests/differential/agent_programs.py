@@ -1,6 +1,8 @@
-"""Agent workflows that 0.7.0 and later can run. A file in `$FOLDER` makes the event of its name fail."""
+"""Agent workflows that 0.7.0 and later can run.
 
-import asyncio
+Each job logs its events in `$FOLDER/JOB_ID`. A file in that folder makes the event of its name fail.
+"""
+
 import os
 from pathlib import Path
 
@@ -8,21 +10,15 @@ import pydantic_ai as ai
 from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.models.function import FunctionModel
 
-import snakepit
-from snakepit import AsyncSession, RetryLater, current_job, tool, workflow
+from snakepit import RetryLater, current_job, workflow
 from snakepit.integrations.pydantic_ai import SnakepitSteps
 
 DAY = 86400
 
 
-@tool
-def package() -> str:
-    return snakepit.__file__
-
-
 def happen(event, error):
     folder = Path(os.environ["FOLDER"])
-    with (folder / "ledger").open("a") as ledger:
+    with (folder / current_job().id).open("a") as ledger:
         print(event, current_job().idempotency_key, file=ledger)
     if (folder / event).exists():
         raise error
@@ -58,10 +54,5 @@ async def pay() -> None:
 
 
 @workflow
-async def run(session: AsyncSession, name: str) -> None:
-    try:
-        await globals()[name].run("Go")
-    except asyncio.CancelledError:
-        await session.wait_for("clean", by="*", timeout_s=DAY)
-        raise
-    await session.wait_for("end", by="*", timeout_s=DAY)
+async def run(name: str) -> None:
+    await globals()[name].run("Go")

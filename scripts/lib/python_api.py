@@ -14,8 +14,7 @@ import python_source as source
 from python_source import Definition, Function
 
 PAGE = Path(__file__).parents[2] / "docs/reference/python-api.md"
-# The names of `snakepit` by subject. A twin for asyncio follows its name by itself. Names with a path are
-# not exported, but methods return them.
+# The names of `snakepit` by subject. A twin for asyncio follows its name by itself.
 SUBJECTS = {
     "Clients and calls": "connect Client CallOptions CallResult ToolStream ToolChunk StreamEvent ToolInfo",
     "Sessions and variables": "Session SessionInfo Transaction Variable Registered Versions Dependency",
@@ -24,11 +23,11 @@ SUBJECTS = {
         "durable current_job CurrentJob RetryLater set_result step until_stopped"
     ),
     "Workflows": "workflow sleep now changed Answer Question",
-    "Locks": "Optimization Lock _client._ops.locks.Lease",
+    "Locks": "Optimization Lock Lease",
     "Changes and the log": "Version Cause Watch Update Log LogEvent",
     "Programs and exports": "Programs Program read_document write_document",
     "Writing and serving tools": "tool Adapter Content StreamChunk serve Service",
-    "Pools and subjects": "Pool _client._ops.pools.Circuit WorkerInfo Subject Erasure",
+    "Pools and subjects": "Pool Circuit WorkerInfo Subject Erasure",
     "Literal types": "Consistency VariableType UpdateKind VersionKind",
     "Local clusters": "LocalCluster Node run_as_script",
 }
@@ -68,9 +67,8 @@ def page() -> str:
         prefix = f"{module.rpartition('.')[2]}." if module else ""
         links = []
         for name in (name for name in names if name not in map(_twin, names)):
-            path, _, name_only = f"snakepit.{module}.{name}".replace("..", ".").rpartition(".")
-            links.append(f"[`{name_only}`]({_anchor(prefix + name_only)})")
-            blocks += _entry(path, name_only, prefix)
+            links.append(f"[`{name}`]({_anchor(prefix + name)})")
+            blocks += _entry(f"snakepit.{module}" if module else "snakepit", name, prefix)
         index.append(f"| [{title}]({_anchor(title)}) | {', '.join(links) or 'Command-line tool'} |")
     return "\n\n".join(["\n".join([HEAD, *index]), *blocks]) + "\n"
 

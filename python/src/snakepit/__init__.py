@@ -36,8 +36,9 @@ if TYPE_CHECKING:
     from snakepit._client._ops.batches import Versions
     from snakepit._client._ops.catalog import ToolInfo
     from snakepit._client._ops.jobs import JobStatus
+    from snakepit._client._ops.locks import Lease
     from snakepit._client._ops.log import LogEvent
-    from snakepit._client._ops.pools import Pool, WorkerInfo
+    from snakepit._client._ops.pools import Circuit, Pool, WorkerInfo
     from snakepit._client._ops.programs import Program
     from snakepit._client._ops.questions import Answer, Question
     from snakepit._client._ops.retries import RetriedJobs
@@ -83,6 +84,7 @@ __all__ = [
     "CallOptions",
     "CallResult",
     "Cause",
+    "Circuit",
     "Client",
     "Consistency",
     "Content",
@@ -92,6 +94,7 @@ __all__ = [
     "Job",
     "JobOptions",
     "JobStatus",
+    "Lease",
     "LocalCluster",
     "Lock",
     "Log",
@@ -164,8 +167,9 @@ _NAMES = {
     "_client._ops.jobs": ["JobStatus"],
     "_client._ops.retries": ["RetriedJobs"],
     "_client._ops.questions": ["Answer", "Question"],
+    "_client._ops.locks": ["Lease"],
     "_client._ops.log": ["LogEvent"],
-    "_client._ops.pools": ["Pool", "WorkerInfo"],
+    "_client._ops.pools": ["Circuit", "Pool", "WorkerInfo"],
     "_client._ops.programs": ["Program"],
     "_client._ops.sessions": ["SessionInfo"],
     "_client._ops.subjects": ["Erasure", "Subject"],

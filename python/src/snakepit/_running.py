@@ -9,14 +9,6 @@ from contextvars import ContextVar
 from typing import Any, Final, Literal, NoReturn, Protocol
 
 Stream = Literal["stdout", "stderr"]
-# The first `node_version` of an attempt with rate limits, and with requests to other sessions.
-PACING_SINCE: Final = 11
-# The first `cluster_version` of an attempt that can wait for a variable.
-WAITS_SINCE: Final = 12
-# The first `cluster_version` with workflows.
-WORKFLOWS_SINCE: Final = 13
-# The first `cluster_version` in which a retry can cut a journal.
-CUTS_SINCE: Final = 14
 
 
 class Attempt(Protocol):
@@ -26,7 +18,6 @@ class Attempt(Protocol):
     attempt: int
     due_ms: int
     idempotency_key: str
-    cluster_version: int
 
 
 class StopRequest:

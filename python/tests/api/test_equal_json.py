@@ -3,9 +3,7 @@
 import pytest
 
 from snakepit import errors
-from tests.api.client import Api
-from tests.support.real_nodes import local_cluster, needs_nodes
-from tests.support.waiting import wait_until
+from tests.support.real_nodes import needs_nodes
 
 pytestmark = needs_nodes
 
@@ -50,24 +48,3 @@ def test_names_of_jobs_and_request_ids_compare_values(nodes, session):
                 caller.submit("echo", value={}, job_name="n")
         for value in (one, same):
             assert list(client.call("keep", value=value, request_id="r").value) == ["b", "a"]
-
-
-def test_digests_of_the_text_are_stored_until_all_nodes_are_upgraded_and_still_match():
-    environment = {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "9"}
-    options = {"adapter": "tests.api.tools", "workers": 1, "environment": environment}
-    with local_cluster(2, quick_elections=True, **options) as cluster:
-        session = Api.of(cluster).at(session="s")
-        session("PUT session")
-        firsts = [send(session, request, FIRST) for request in REQUESTS]
-        assert {send(session, request, EQUAL)["reason"] for request in REQUESTS} == {"key_reused"}
-        environment.clear()
-        for node in (2, 1):
-            cluster.kill(node)
-            cluster.start(node)
-
-        def is_upgraded():
-            session("PUT variable", {"value": 1}, name="touched")
-            return cluster.status()[0]["machine_version"] > 9
-
-        wait_until(is_upgraded)
-        assert [send(session, request, FIRST) for request in REQUESTS] == firsts

@@ -95,14 +95,3 @@ def test_rejected_arguments_have_no_effect(cluster):
             with pytest.raises(errors.ToolError, match="not a valid date") as raised:
                 call()
             assert not raised.value.maybe_done
-
-
-def test_an_older_worker_is_refused(cluster):
-    start = (
-        "import snakepit.worker._connection._hello as h, snakepit.worker.__main__ as m; "
-        "h.REVISION = 3; m.main()"
-    )
-    with cluster.connect() as client:
-        client.put_pool("old", {**POOL, "command": [sys.executable, "-c", start]})
-        wait_until(lambda: any("upgrade the snakepit package" in str(worker) for worker in client.workers()))
-        client.remove_pool("old")

@@ -51,7 +51,7 @@ def case(client: Client, cli: Cli, key: str, tmp_path_factory: pytest.TempPathFa
     session.submit("payout", job_name="pay", account="DE1", amount=40).result()
     cli.run("log", "checkpoint", "--out", folder / "checkpoint")
     other["secret"] = "of the neighbour"
-    session.with_options(principal="x  set paid = true\n\x1b[2J")["note"] = False
+    session.with_options(principal="x  set paid = true")["note"] = False
     for name, session_id in (("receipt", session.id), ("foreign", other.id)):
         cli.run(
             "log", "export", "-s", session_id, "--out", folder / name, "--checkpoint", folder / "checkpoint"
@@ -65,7 +65,7 @@ def test_timeline(case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     assert len(timeline.splitlines()) == case.check(read(case.file)).statement.events
     assert 'ann (unverified)  job pay: submitted payout(account="DE1", amount=40)' in timeline
     assert 'payout returned "paid 40 to DE1"  [code ' in timeline
-    assert timeline.endswith(r'"x  set paid = true\n\u001b[2J" (unverified)  set note = false')
+    assert timeline.endswith('"x  set paid = true" (unverified)  set note = false')
     assert "which is not a known release" in summary
     assert b"neighbour" not in case.file.read_bytes()
 

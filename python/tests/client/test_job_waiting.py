@@ -27,13 +27,13 @@ DONE = pb.Job(
 
 
 @pytest.fixture
-def connect() -> Iterator[Callable[[Handle | None], snakepit.Client]]:
-    """Connects to a server with this handler. Without one, it knows no method, like an old node no job."""
+def connect() -> Iterator[Callable[[Handle], snakepit.Client]]:
+    """Connects to a server with this handler."""
     closing: list[Callable[[], Any]] = []
 
-    def connect(handle: Handle | None) -> snakepit.Client:
+    def connect(handle: Handle) -> snakepit.Client:
         def answer(name: str, request: Any, context: grpc.ServicerContext) -> Any:
-            if name == "Status" or handle is None:
+            if name == "Status":
                 context.abort(grpc.StatusCode.UNIMPLEMENTED, "")
             return handle(name, request, context)
 
@@ -46,20 +46,6 @@ def connect() -> Iterator[Callable[[Handle | None], snakepit.Client]]:
     yield connect
     for close in closing:
         close()
-
-
-def test_an_older_node_gives_a_clear_error(connect: Any, transport: str) -> None:
-    client = connect(None)
-    session, job = client.session("s"), client.job("j@s")
-    for request in (
-        lambda: session.submit("t"),
-        lambda: session.transact(lambda transaction: transaction.submit("t")),
-        lambda: list(client.jobs()),
-        *(job.status, job.result, job.cancel, job.retry, client.pause_jobs),
-    ):
-        with pytest.raises(errors.Refused, match="cannot run jobs yet") as raised:
-            request()
-        assert (raised.value.maybe_done, raised.value.hint) == (False, "upgrade all nodes of the cluster")
 
 
 def test_a_repeated_submit_has_the_same_name(connect: Any) -> None:

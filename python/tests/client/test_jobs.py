@@ -516,25 +516,6 @@ def test_an_offer_runs_jobs_and_submits_them(local: LocalCluster) -> None:
             assert session.job(job.result(WAIT_S)).result(WAIT_S) == 1
 
 
-@needs_nodes
-def test_a_cluster_without_jobs_writes_no_changes_without_them() -> None:
-    environment = {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "8"}
-    with (
-        local_cluster(adapter=job_tools, workers=1, environment=environment) as local,
-        snakepit.connect(local.endpoints) as client,
-    ):
-        session = client.create_session("s")
-        for request in (
-            lambda: client.submit("echo"),
-            lambda: session.transact(job_tools.place),
-            lambda: client.call("place", session),
-            lambda: client.call("turn", session, text="a"),
-        ):
-            with pytest.raises((errors.Refused, errors.ToolError), match="version"):
-                request()
-        assert (session.names(), states(session)) == ([], {})
-
-
 # --- only in memory ---
 
 

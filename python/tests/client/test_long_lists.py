@@ -53,24 +53,14 @@ def session(client: snakepit.Client) -> Session:
 
 
 class Between:
-    """A transport that lets another caller act after each response.
+    """A transport that lets another caller act after each response."""
 
-    With `as_earlier_release`, it leaves out the fields that nodes of the earlier release do not know.
-    """
-
-    def __init__(self, inner: Any, act: Callable[[int], object], *, as_earlier_release: bool = False) -> None:
-        self.inner, self.act, self.as_earlier_release = inner, act, as_earlier_release
+    def __init__(self, inner: Any, act: Callable[[int], object]) -> None:
+        self.inner, self.act = inner, act
         self.requests: list[str] = []
 
     def unary(self, method: Any, request: Any, **options: Any) -> Any:
-        if self.as_earlier_release and method.name == "ReadList":
-            request = type(request).FromString(request.SerializeToString())
-            request.ClearField("at_position")
-            request.ClearField("page_token")
         response = self.inner.unary(method, request, **options)
-        if self.as_earlier_release and method.name == "ReadList":
-            response.ClearField("variable_id")
-            response.ClearField("next_page_token")
         self.requests.append(method.name)
         assert len(self.requests) < 1000
         self.act(len(self.requests))
@@ -80,8 +70,8 @@ class Between:
         return self.inner.stream(method, request, **options)
 
 
-def disturbed(session: Session, act: Callable[[int], object], **options: Any) -> Session:
-    return Session(Between(session._sender.transport, act, **options), session.id)
+def disturbed(session: Session, act: Callable[[int], object]) -> Session:
+    return Session(Between(session._sender.transport, act), session.id)
 
 
 def in_transaction(session: Session, function: Callable[[Transaction], Any]) -> Any:
@@ -115,13 +105,6 @@ def test_a_read_gives_the_list_as_it_was_when_it_began(session: Session, read: s
     ]
     assert READS[read](disturbed(session, lambda _: changes and changes.pop(0)())) == CHAT
     assert not changes
-
-
-@pytest.mark.parametrize("read", ["items", "last", "transaction_last"])
-def test_without_positions_and_tokens_a_read_is_right_or_fails(session: Session, read: str) -> None:
-    assert READS[read](disturbed(session, lambda _: None, as_earlier_release=True)) == CHAT
-    with pytest.raises(errors.Conflict, match="has changed"):
-        READS[read](disturbed(session, lambda n: session.append("chat", n), as_earlier_release=True))
 
 
 def test_a_transaction_that_has_listed_its_names_keeps_a_long_list(session: Session) -> None:

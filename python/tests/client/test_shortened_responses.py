@@ -17,13 +17,12 @@ def _page(*names: str, token: str = "") -> cluster.ListToolsResponse:
     return page
 
 
-@pytest.mark.parametrize("second", [_page("b"), _page("a", "b")], ids=["rest", "earlier release"])
-def test_tools_are_read_in_pages(second: cluster.ListToolsResponse) -> None:
+def test_tools_are_read_in_pages() -> None:
     steps: Any = catalog.list_tools()
     call = next(steps)
     assert call.request.page_token == ""
     call = steps.send(call.read(_page("a", token="a")))
     assert call.request.page_token == "a"
     with pytest.raises(StopIteration) as end:
-        steps.send(call.read(second))
+        steps.send(call.read(_page("b")))
     assert [tool.name for tool in end.value.value] == ["a", "b"]

@@ -12,6 +12,7 @@ import threading
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import numpy as np
@@ -298,3 +299,25 @@ def test_what_is_missing() -> None:
                 missing()
     with pytest.raises(errors.Invalid, match="there is no module no_such_tools"):
         testing.connect("no_such_tools")
+
+
+@pytest.mark.parametrize("character", ["\n", "\x1b", "\x7f", "\x9b", "\u2028", "\u202e", "\u2069"])
+def test_a_principal_has_no_control_characters(session: Session, character: str) -> None:
+    with pytest.raises(errors.Invalid, match="control character U"):
+        session.with_options(principal=f"ann{character}").put("x", 1)
+    assert session.with_options(principal="Zoë ✓").put("x", 1) == 1
+
+
+def test_filters_select_jobs(session: Session) -> None:
+    for name, principal in (("pay-1", "web/ann"), ("pay-2", "webmaster"), ("mail", "web")):
+        session.with_options(principal=principal).submit("nap", s=0, job_name=name, delay_s=3600)
+
+    def names(**filters: Any) -> list[str]:
+        return sorted(job.name for job in session.jobs(**filters))
+
+    assert names(name="pay-*") == ["pay-1", "pay-2"]
+    assert names(user="web") == ["mail", "pay-1"]
+    assert names(reason="no such reason") == []
+    now, hour = datetime.now(UTC), timedelta(hours=1)
+    assert names(since=now - hour, until=now + hour) == ["mail", "pay-1", "pay-2"]
+    assert names(since=now + hour) == names(until=now - hour) == []

@@ -134,16 +134,6 @@ def test_a_job_that_has_not_started_is_cancelled(session: Any) -> None:
         session.job("unknown").stop()
 
 
-@needs_nodes
-def test_a_stop_waits_for_the_upgrade_of_all_nodes() -> None:
-    old = {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "10"}
-    with local_cluster(environment=old) as local, local.connect() as client:
-        job = client.submit("say", text="later", pool="none", delay_s=3600)
-        with pytest.raises(errors.Refused, match="needs version 11"):
-            job.stop()
-        assert job.cancel()
-
-
 def test_outside_a_job_any_stream_is_read_and_closed() -> None:
     closed = []
 

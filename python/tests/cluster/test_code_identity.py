@@ -165,19 +165,6 @@ def test_log_names_the_code_of_the_worker(cli: Commands, each: list[Client], fol
         subprocess.run([sys.executable, "-m", "snakepit.verify", folder / form], check=True)
 
 
-def test_log_has_plain_worker_ids_until_all_nodes_are_upgraded(folder: Path) -> None:
-    with (
-        local_cluster(workers=0, environment={"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "10"}) as node,
-        pool(Commands(node.endpoints), folder, "p"),
-        node.connect() as client,
-    ):
-        session = client.create_session("s")
-        for name in ("plain", "atomic"):
-            assert end_of(client, client.call(name, session.id).call_id)["tool_version"] == "1"
-        [worker] = client.workers()
-        assert not any(worker.code.encode() in event.data for event in client.log())
-
-
 def test_offer_cannot_claim_a_release(
     nodes: LocalCluster, each: list[Client], monkeypatch: pytest.MonkeyPatch
 ) -> None:

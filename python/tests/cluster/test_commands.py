@@ -56,9 +56,8 @@ def assert_harmless(text: str) -> None:
 
 
 def test_text_of_others_cannot_control_the_terminal(cli: Commands, session: Session) -> None:
-    forger = session.with_options(principal=FORGERY)
-    forger.put("x", FORGERY)
-    forger.put(FORGERY, 1)
+    session.put("x", FORGERY)
+    session.put(FORGERY, 1)
     session.put("locked", 1)
     own = ("-s", session.id)
     cli.run("var", "lock", "locked", "--optimizer", FORGERY, *own)
@@ -83,13 +82,10 @@ def test_text_of_others_cannot_control_the_terminal(cli: Commands, session: Sess
 
 def test_text_of_others_cannot_forge_a_record_of_the_node(node: LocalCluster, cli: Commands) -> None:
     cli.run("session", "create", "observed", "--telemetry")
-    _, error = cli.run("var", "rm", FORGERY, "-s", "observed", "--principal", FORGERY, code=1)
-    assert "warning: the principal contains control characters" in error
+    cli.run("var", "rm", FORGERY, "-s", "observed", code=1)
     path = node.dir / "node-1" / "log"
     wait_until(lambda: b"refused=" in path.read_bytes())
-    output = path.read_bytes().decode()
-    assert_harmless(output)
-    assert "a caller's name has control characters" in output
+    assert_harmless(path.read_bytes().decode())
 
 
 def test_only_verified_names_have_the_mark(cli: Commands, session: Session) -> None:

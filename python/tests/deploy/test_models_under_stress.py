@@ -15,7 +15,7 @@ import pytest
 
 from snakepit import Client, connect, errors
 from tests.deploy.open_jobs import project, wait_until_suspended
-from tests.deploy.projects import Deployer, fails, succeeds, version
+from tests.deploy.projects import Deployer, succeeds, version
 from tests.deploy.test_deploy import running, wait_for
 from tests.deploy.test_job_check import SHOP
 from tests.support.real_nodes import needs_nodes
@@ -181,15 +181,3 @@ def test_the_deploy_check_waits_for_a_worker_that_loads_for_over_a_minute(deploy
         (deployer.folder / "holds/slow").touch()
         result = succeeds(deployer.begin(project(SHOP + loads_slowly_once, strict=True)))
         assert result["job_coverage"] == {"checked": 1, "total": 1}
-
-
-def test_queue_bytes_max_waits_for_the_end_of_an_upgrade(deployer: Deployer) -> None:
-    deployer.node_environment["SNAKEPIT_RAFT__MACHINE_VERSION_MAX"] = "15"
-    with running(deployer, 1) as cluster, cluster.connect() as client:
-        release = version("v1", settings="queue_bytes_max = 1000")
-        assert "finish the upgrade of all nodes" in fails(deployer.begin(release))
-        settings = {"adapter": "app", "size": 0}
-        with pytest.raises(errors.Refused, match="queue_bytes_max need version 16"):
-            client.put_pool("app", settings | {"queue_bytes_max": 1000})
-        client.put_pool("app", settings | {"queue_bytes_max": 0})
-        assert deployer.ask("pool", "show", "app")["definition"] == settings

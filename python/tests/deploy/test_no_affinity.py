@@ -1,8 +1,5 @@
 """Pools with `affinity = "none"`."""
 
-import pytest
-
-from snakepit import errors
 from tests.api import tools
 from tests.api.client import Api
 from tests.jobs.nodes import pool_of
@@ -22,11 +19,3 @@ def test_calls_run_where_they_arrive_and_jobs_run_too():
             wait_until(lambda api=api: [1, 2, 3] in [tool["nodes"] for tool in Api(api.url).all("tools")])
             assert [api("POST call/add")["node"] for _ in range(3)] == [node] * 3
         assert session.submit("add").result() == 10
-
-
-def test_it_waits_for_the_end_of_an_upgrade():
-    environment = {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "15"}
-    with local_cluster(environment=environment) as cluster, cluster.connect() as client:
-        with pytest.raises(errors.Refused, match="without affinity need version 16"):
-            client.put_pool("local", POOL)
-        client.put_pool("local", POOL | {"size": 0, "affinity": "hint"})

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from snakepit import connect, errors, testing
+from snakepit import connect, testing
 from snakepit._local import _ports
 from tests.deploy.open_jobs import project
 from tests.deploy.projects import Deployer, fails, read_until, succeeds
@@ -279,17 +279,6 @@ def test_a_full_session_stops_only_a_new_schedule_and_a_rename_names_the_open_ru
         succeeds(renamed)
         del session["left-0"]
         wait_until(lambda: shown(deployer)["b"]["state"] == "active")
-
-
-def test_schedules_wait_for_the_end_of_an_upgrade(deployer: Deployer) -> None:
-    deployer.node_environment["SNAKEPIT_RAFT__MACHINE_VERSION_MAX"] = "14"
-    with running(deployer, 1) as cluster, cluster.connect() as client:
-        assert "finish the upgrade of all nodes" in fails(deployer.begin(release(a=("report", RARELY))))
-        settings = {"adapter": "app", "size": 0}
-        with pytest.raises(errors.Refused, match="schedules need version 15"):
-            client.put_pool("app", settings | {"schedules": {"a": {"tool": "report", "cron": RARELY}}})
-        client.put_pool("app", settings | {"schedules": {}})
-        assert deployer.ask("pool", "show", "app")["definition"] == settings
 
 
 @pytest.mark.filterwarnings("error")

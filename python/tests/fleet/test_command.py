@@ -14,7 +14,7 @@ import pytest
 
 from snakepit import errors
 from tests.fleet.site import TOOLS, Site
-from tests.support.real_nodes import local_cluster, needs_nodes
+from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import WAIT_S, Gate, still_running, wait_until
 
 pytestmark = needs_nodes
@@ -154,12 +154,3 @@ def test_nodes_refuse_settings_and_releases_for_a_fleet(
         with pytest.raises(subprocess.CalledProcessError):
             site.command(*command)
         assert cause in capfd.readouterr().err
-
-
-def test_a_fleet_waits_for_the_end_of_an_upgrade() -> None:
-    environment = {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "15"}
-    with local_cluster(environment=environment) as cluster, cluster.connect() as client:
-        with pytest.raises(errors.Refused, match="served_by need version 16"):
-            client.put_pool("shop", {"served_by": "shop"})
-        client.put_pool("shop", {"served_by": "", "adapter": "app", "size": 0})
-        assert "served_by" not in client.pools()[0].definition

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from snakepit import connect, errors
+from snakepit import connect
 from tests.jobs import approval_tools
 from tests.jobs.approval_tools import notes
 from tests.jobs.nodes import POOL, pool_of, running
@@ -152,22 +152,6 @@ def test_a_replay_warns_that_steps_run_again(nodes, session, outside):
 def test_the_stream_of_a_tool_with_running_max_is_a_job(client, session):
     [job_id] = client.stream("limited", session)
     assert client.job(job_id).status().state == "succeeded"
-
-
-def test_a_job_that_is_refused_during_an_upgrade_can_wait_afterwards(outside):
-    pin = "SNAKEPIT_RAFT__MACHINE_VERSION_MAX"
-    with running(1, approval_tools, 1, {pin: "11"}) as nodes:
-        session = nodes.client.create_session("s")
-        job = session.submit("review", outside=outside.path)
-        with pytest.raises(errors.ToolError, match="needs version 12"):
-            job.result()
-        del nodes._environment[pin]
-        nodes.restart_all()
-        wait_until(lambda: session.put("x", 1) and nodes.cluster.status()[0]["machine_version"] >= 12)
-        job.retry()
-        wait_until(lambda: job.status().reason.startswith(REASON))
-        session.with_options(principal="staff-eve")["approved"] = True
-        assert (job.result(), notes(outside.path)) == (True, ["notice", "refund"])
 
 
 def test_a_wait_survives_new_workers_a_failover_and_a_restart_of_all_nodes(outside):

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt, Result
-from snakepit._running import PACING_SINCE, current
+from snakepit._running import current
 from snakepit._transport import _methods
 from snakepit.integrations._fenced import fence
 from snakepit.worker._calls._invocation import Invocation
@@ -24,7 +24,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def attempt() -> Invocation:
-    call = Invocation(Call(job=JobAttempt(node_version=PACING_SINCE)), Mock(), 0)
+    call = Invocation(Call(job=JobAttempt()), Mock(), 0)
     call.callbacks = Mock(is_own_worker=True, session=Mock(return_value=Mock()))
     return call
 

@@ -1,4 +1,4 @@
-"""Steps that fail in real libraries, each with a secret in its request. It also runs with release 0.6.0."""
+"""Steps that fail in real libraries, each with a secret in its request."""
 
 import asyncio
 import contextlib
@@ -19,8 +19,7 @@ import pydantic_settings
 import requests
 import sqlalchemy
 
-import snakepit
-from snakepit import Session, step, tool, workflow
+from snakepit import step, workflow
 
 URL = os.environ["FAILING_HTTP"]
 GRPC = os.environ["FAILING_GRPC"]
@@ -199,20 +198,3 @@ def handles(name: str) -> list:
 @workflow(retries=1, retry_delay_s=0)
 def gives_up(name: str) -> None:
     fail(name)
-
-
-@workflow
-def collects(session: Session) -> dict:
-    classes = {}
-    for name in CASES:
-        try:
-            fail(name)
-        except Exception as error:
-            classes[name] = type(error).__name__
-    session.wait_for("go", timeout_s=3600)
-    return classes
-
-
-@tool
-def version() -> str:
-    return snakepit.__version__

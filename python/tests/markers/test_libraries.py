@@ -1,19 +1,18 @@
 """The errors of real libraries reach a workflow's handlers, but their requests never reach the log."""
 
 import contextlib
-import os
 import types
+from base64 import b64encode
+from urllib.parse import quote_plus
 
 import pytest
 
-import snakepit
 from snakepit.errors import ToolError
-from tests.differential.test_releases import RELEASES, ROOT, extract
-from tests.jobs.nodes import Nodes, wait_for_state
+from tests.jobs.nodes import Nodes
 from tests.manual.examples import examples_of
 from tests.markers import search, services
 from tests.mcp.clients import packages
-from tests.support.waiting import WAIT_S, wait_until
+from tests.support.waiting import WAIT_S
 
 RESPONSE = [503, "3", "busy"]
 STATUS = ["RESOURCE_EXHAUSTED", "busy", [["retry-after", "3"]]]
@@ -51,16 +50,9 @@ def environment():
 def nodes(environment):
     with contextlib.ExitStack() as stack:
         nodes = Nodes(1, stack, environment)
-        run_workers(nodes, ROOT, snakepit.__version__)
+        path = {"PYTHONPATH": str(packages.pip("libraries"))}
+        nodes.put_pool("main", types.ModuleType("tests.markers.library_tools"), 1, env=path)
         yield nodes
-
-
-def run_workers(nodes, source, version):
-    path = f"{source}/python/src{os.pathsep}{packages.pip('libraries')}"
-    nodes.put_pool("main", types.ModuleType("tests.markers.library_tools"), 1, env={"PYTHONPATH": path})
-    wait_until(
-        lambda: len(list(nodes.client.workers())) == 1 and nodes.client.call("version").value == version
-    )
 
 
 def test_handlers_get_the_failure_and_nobody_gets_the_request(nodes):
@@ -76,21 +68,17 @@ def test_handlers_get_the_failure_and_nobody_gets_the_request(nodes):
 
 
 @examples_of("docs/operations/security.md", "Secrets", "python")
-def test_release_0_6_reads_new_failures_and_the_manual_finds_its_leaks(nodes, tmp_path, examples):
-    new, old = map(nodes.client.create_session, ("new", "old"))
-    job = new.submit("collects")
-    wait_for_state(job, "waiting")
-    extract(RELEASES["0.6.0"][0], tmp_path)
-    run_workers(nodes, tmp_path, "0.6.0")
-    new["go"] = old["go"] = True
-    assert job.result(timeout_s=WAIT_S) == old.submit("collects").result(timeout_s=WAIT_S)
-
-    leaked = search.in_events(nodes.client)
-    assert leaked == {"cookie", *HANDLED} - {"with_grpc", "with_grpc_stream"}
+def test_the_manual_finds_a_key_in_each_encoding_that_stored_failures_have(nodes, examples):
+    key = "MARK0the/key+0"
+    leaks = {
+        "header": f"Bearer {key}",
+        "url": f"https://shop.test/?key={quote_plus(key)}",
+        "bytes": [f"ann:{key}".encode()],
+        **{f"basic-{user}": b64encode(f"{user}:{key}".encode()).decode() for user in ("a", "al", "ann")},
+    }
+    for name, value in {**leaks, "clean": "MARK0other0"}.items():
+        nodes.client.create_session(name)["failure"] = value
     [recipe] = examples
     scope = {}
     exec(recipe.text, scope)
-    for name in leaked:
-        assert scope["sessions_with"](nodes.client, f"MARK0{name}0") == {"old"}
-    old["bytes"] = [b"ann:MARK0encoded0"]
-    assert scope["sessions_with"](nodes.client, "MARK0encoded0") == {"old"}
+    assert scope["sessions_with"](nodes.client, key) == set(leaks)

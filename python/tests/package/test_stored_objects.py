@@ -1,4 +1,4 @@
-"""Tests that objects which earlier releases have stored still load, and that these can load today's."""
+"""Tests that objects which earlier releases have stored still load."""
 
 from __future__ import annotations
 
@@ -57,13 +57,6 @@ def test_pickles_give_the_classes_of_today(file: Path) -> None:
             assert file != FILES[-1] or loaded == today[name], name
         else:
             assert loaded is today[name] if "." in name else content(loaded) == content(today[name]), name
-
-
-def test_objects_are_pickled_as_before() -> None:
-    recorded = stored(FILES[-1], "pickle")
-    for name, value in stored_objects.objects().items():
-        if "." not in name:
-            assert pickle.dumps(value, 4) == recorded[name], name
 
 
 @RELEASES

@@ -15,7 +15,6 @@ from google.protobuf.message import Message
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto import worker_v1_pb2 as wire
 from snakepit._proto.events_v1_pb2 import JobEntryRecorded
-from snakepit._running import CUTS_SINCE
 from snakepit._transport import _methods
 from snakepit._transport._http2.call import decode_message, encode_message
 from tests.support.fake_node import FakeNode, Link
@@ -82,6 +81,6 @@ class FakeJournal:
 
 def attempt(link: Link, tool: str, **arguments: Any) -> int:
     """Begin the first attempt of a workflow. Returns the call's sequence number."""
-    job = wire.JobAttempt(id="j@s", attempt=1, idempotency_key="k", cluster_version=CUTS_SINCE)
-    fields = [{"may_submit": True, "job": job}]
+    job = wire.JobAttempt(id="j@s", attempt=1, idempotency_key="k")
+    fields = [{"job": job}]
     return link.call_many([(tool, arguments)], session="s", fields=fields)[0]

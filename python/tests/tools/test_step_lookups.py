@@ -12,7 +12,7 @@ import pytest
 from snakepit import step
 from snakepit._proto.session_v1_pb2 import GetStepResponse, StepResult
 from snakepit._proto.worker_v1_pb2 import JobAttempt
-from snakepit._running import PACING_SINCE, current
+from snakepit._running import current
 from snakepit._testing._stored_job import Stored
 from snakepit._testing._worker import Worker
 from snakepit.worker._calls import _stored_steps
@@ -90,16 +90,12 @@ def test_a_doubt_causes_a_lookup(doubt: str, requests: list[str], monkeypatch: p
     assert requests == ["Get", "Put"]
 
 
-@pytest.mark.parametrize(
-    "job",
-    [JobAttempt(cluster_version=PACING_SINCE), JobAttempt(cluster_version=PACING_SINCE - 1, stored_steps=0)],
-)
-def test_old_nodes_and_clusters_are_asked(job: JobAttempt) -> None:
-    assert next(StoredSteps(job, 0).get(b"a"), None) is not None
+def test_a_run_without_a_count_of_steps_asks_its_node() -> None:
+    assert next(StoredSteps(JobAttempt(), 0).get(b"a"), None) is not None
 
 
 def test_a_write_without_a_response_may_commit_at_any_time() -> None:
-    steps = StoredSteps(JobAttempt(cluster_version=PACING_SINCE, stored_steps=0), 0)
+    steps = StoredSteps(JobAttempt(stored_steps=0), 0)
     next(steps.put(b"a", "use", StepResult()))
     for _ in range(2):
         lookup = steps.get(b"a")

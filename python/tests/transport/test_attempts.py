@@ -202,7 +202,7 @@ def test_definitely_lost_call_is_not_retried() -> None:
 def test_open_circuit_is_tried_once_per_node() -> None:
     attempts = new_attempts([0.0], deduplicated=False)
     text = "its circuit is open; hint: the call did not run, retry after 1500 ms, or at once on another node"
-    opened = Status(CODE.UNAVAILABLE, text, error_kind="circuit_open", done="no")
+    opened = Status(CODE.UNAVAILABLE, text, error_kind="circuit_open", done="no", retry_after_ms="1500")
     assert [attempts.delay_after(opened), attempts.delay_after(opened)] == [0, 0]
     with pytest.raises(errors.CircuitOpen) as caught:
         attempts.delay_after(opened)
@@ -253,7 +253,7 @@ def test_texts_beyond_ascii_are_binary_headers() -> None:
 FULL = (
     "the queue of pool default is full, 1000 calls wait; hint: retry later, use another node, or add workers"
 )
-BUSY = Status(CODE.RESOURCE_EXHAUSTED, FULL, error_kind="exhausted", done="no")
+BUSY = Status(CODE.RESOURCE_EXHAUSTED, FULL, error_kind="exhausted", done="no", limit="queue_max")
 
 
 def new_call(now: list[float], budget_s: float, *, repeatable: bool = False) -> Attempts:

@@ -72,7 +72,7 @@ def test_limit_decides_whether_a_value_is_divided(
     assert _parts.is_too_large(caught.value) is is_too_large
 
 
-@pytest.mark.parametrize(("trailers", "after_s"), [({"retry_after_ms": "1500"}, 1.5), ({}, 0.25)])
+@pytest.mark.parametrize(("trailers", "after_s"), [({"retry_after_ms": "1500"}, 1.5), ({}, 0)])
 def test_time_until_a_circuit_closes(
     client: snakepit.Client, bridge: FakeBridge, trailers: dict[str, str], after_s: float
 ) -> None:
@@ -93,7 +93,7 @@ def test_reason_and_limit_are_attributes(client: snakepit.Client, bridge: FakeBr
     bridge.fail_next = [(CODE.RESOURCE_EXHAUSTED, text, {"error_kind": "exhausted", "reason": "full"})]
     with pytest.raises(errors.Exhausted) as caught:
         client.ping()
-    assert (caught.value.reason, caught.value.limit, _status.limit_of(caught.value)) == ("full", "", "")
+    assert (caught.value.reason, caught.value.limit) == ("full", "")
     refusal = _status.from_refusal(
         "the value of x has 2 bytes, the limit value_bytes_max is 1; hint: split it"
     )

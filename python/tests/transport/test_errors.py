@@ -138,9 +138,6 @@ def test_traceback_shows_the_hint_once() -> None:
     assert errors.ToolError("ValueError", "no").hint == "see the tool's traceback"
 
 
-def test_the_position_of_a_watch_comes_from_the_trailer_or_from_an_older_node():
-    kind = {"x-snakepit-error-kind": "fell_behind"}
-    text = "the client fell behind and missed 3 changes; hint: watch again with after_position=17"
-    assert _status.from_status(CODE.ABORTED, text, kind).position == 17
-    reworded = _status.from_status(CODE.ABORTED, "missed 3", {**kind, "x-snakepit-after-position": "17"})
-    assert reworded.position == 17
+def test_the_position_of_a_watch_comes_from_the_trailer():
+    trailers = {"x-snakepit-error-kind": "fell_behind", "x-snakepit-after-position": "17"}
+    assert _status.from_status(CODE.ABORTED, "missed 3", trailers).position == 17

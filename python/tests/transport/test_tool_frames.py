@@ -189,7 +189,7 @@ def test_a_connection_that_has_ended_meanwhile_costs_no_attempt(peer: Peer, node
 
 
 @pytest.mark.parametrize("has_file", [True, False])
-def test_earlier_nodes_get_http2(peer: Peer, has_file: bool) -> None:
+def test_a_node_without_a_frame_socket_gets_http2(peer: Peer, has_file: bool) -> None:
     if not has_file:
         Path(peer.listener.getsockname()).unlink()
     peer.listener.close()

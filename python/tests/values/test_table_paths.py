@@ -18,7 +18,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from snakepit import Session, durable, step, testing, tool, workflow
-from snakepit._tools import _table_changes
 from snakepit._values import _table_types
 from tests.support.json_tables import ID
 from tests.support.tables import OTHERS, RESULTS, Paths, table_warnings
@@ -195,7 +194,7 @@ def test_hard_case(frames: Paths, frame: Any) -> None:
 
 
 VISITS = pd.DataFrame({"day": pd.to_datetime(["2026-01-01"]), "count": [3]}, ["90210"])
-# What 0.8.0 makes of it.
+# What pandas guesses from its JSON.
 FROM_JSON = pd.DataFrame({"day": ["2026-01-01T00:00:00"], "count": [3]}, [90210])
 
 
@@ -371,19 +370,6 @@ def test_a_step_reports_a_table_with_very_large_labels(frames: Paths) -> None:
     trip = frames.send("step", pd.DataFrame({"x": [1]}, [8944500102198304826123]))
     assert trip.arrived == {"x": {"8944500102198304826123": 1}}
     assert "arrives as a dict" in trip.warnings[0]
-
-
-def test_columns_that_were_strings_are_announced_once(
-    frames: Paths, caplog: pytest.LogCaptureFixture
-) -> None:
-    plain = pd.DataFrame({"amount": [70], "ratio": [0.5], "name": ["a"], "paid": [True], "tags": [["a"]]})
-    typed = plain.assign(sold_on=dt.date(2027, 1, 4), price=Decimal(1), size=pd.Categorical(["s"]))
-    _table_changes._log.cache_clear()
-    for frames.table in (plain, typed, typed):
-        frames.client.call("give")
-        frames._paths["call"]()
-    [message] = caplog.messages
-    assert "plain strings and numbers: column 'sold_on', column 'price', column 'size'; hint" in message
 
 
 @pytest.mark.filterwarnings("error")

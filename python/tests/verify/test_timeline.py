@@ -58,3 +58,10 @@ def test_a_sealed_attempt_may_have_ended_in_a_wait(call_id: str, verb: str) -> N
     event = pb.Event(position=9, session_id="sealed:a", revision=9, call_ended=end)
     line = describe(readable_event(event.SerializeToString(), with_values=True), {5: "web/eve"})
     assert line.endswith(f"pay {verb} <encrypted>")
+
+
+def test_control_characters_in_a_stored_principal_are_escaped() -> None:
+    event = pb.Event(position=9, principal={"name": "x\n\x1b[2J"}, job_submitted={"name": "j", "tool": "t"})
+    assert r'"x\n\u001b[2J" (unverified)' in describe(
+        readable_event(event.SerializeToString(), with_values=True), {}
+    )

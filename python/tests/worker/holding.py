@@ -39,9 +39,8 @@ def last_heartbeat(link: Link) -> wire.Heartbeat:
     return next((it.heartbeat for it in link.messages[::-1] if it.HasField("heartbeat")), wire.Heartbeat())
 
 
-def configure(node: FakeNode, *, revision: int = 2, cancel_grace_ms: int = FOREVER_MS) -> None:
+def configure(node: FakeNode, *, cancel_grace_ms: int = FOREVER_MS) -> None:
     """For the next streams. Workers send only the first heartbeat, and those that report a change."""
-    node._welcome.revision = revision
     node._welcome.cancel_grace_ms = cancel_grace_ms
     node._welcome.heartbeat_interval_ms = node._welcome.drain_timeout_ms = FOREVER_MS
 

@@ -102,13 +102,13 @@ def test_changes_after_the_end_are_refused(link: Link) -> None:
     assert link.ask("end_thread") == ["variable y was not changed, because the transaction has ended"]
 
 
-def test_atomic_tools_need_a_cluster_that_supports_them(link: Link) -> None:
+def test_atomic_tools_need_a_node_that_commits_their_changes(link: Link) -> None:
     call = link.call_many([("change", {})], session="s1", atomic=False)[0]
     error = link.error(call)
     assert (error.type, error.message, error.hint) == (
         "Refused",
-        "the tool change did not run, because this cluster cannot run atomic tools yet",
-        "upgrade all nodes",
+        "the tool change did not run, because its node would not commit its changes",
+        "call or submit it",
     )
     assert not link.result(call).not_begun
     assert link.ask("ran") == []

@@ -11,7 +11,7 @@ from snakepit.worker._calls._failure_log import RECORDS_MAX, RateLimit
 from tests.support.fake_node import FakeNode, Link, drain
 from tests.support.waiting import FOREVER_MS, WAIT_S, growing_limits, wait_until
 
-JOB = [{"may_submit": True, "job": wire.JobAttempt(id="j@s", attempt=2)}]
+JOB = [{"job": wire.JobAttempt(id="j@s", attempt=2)}]
 
 
 class Worker:
@@ -112,7 +112,7 @@ def test_a_timeout_has_the_stack_and_the_output(worker: Worker, tool: str, inner
     (call,) = link.call_many([(tool, {})], deadline_ms=FOREVER_MS, fields=JOB)
     wait_until(lambda: "sleeping" in worker.text())
     for _ in range(2):
-        link.send(wire.ToWorker(cancel=wire.Cancel(sequences=[call], reason="the deadline has passed")))
+        link.send(wire.ToWorker(cancel=wire.Cancel(sequences=[call], reason="late", is_timeout=True)))
     link.synchronize()
     line, report = worker.wait_for_failure(), report_of(link, call)
     assert f"tool {tool} timed out in job j@s" in line

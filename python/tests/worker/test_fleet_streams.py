@@ -10,7 +10,7 @@ import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
 from tests.support.fake_node import FakeNode, Link, drain
-from tests.support.waiting import WAIT_S, wait_until
+from tests.support.waiting import WAIT_S
 from tests.worker.holding import configure, holds, last_heartbeat, start_fleet
 
 
@@ -98,39 +98,6 @@ def test_streams_share_the_single_thread(node: FakeNode, tmp_path: Path, concurr
     second.open()
     assert new.value(later) == old.value(earlier)
     assert new.wait(lambda: not last_heartbeat(new).blocked_tools)
-
-
-def test_a_worker_leaves_an_older_node_with_all_slots_at_once(node: FakeNode, tmp_path: Path) -> None:
-    configure(node, revision=1)
-    old, _ = start_fleet(node, tmp_path, "slots = 3")
-    [earlier] = holds(tmp_path, 1)
-    earlier.start(old)
-    drain(old)
-    assert stays_away(node)
-    earlier.open()
-    new = next_link(node)
-    assert (new.hello.slots, new.ask("pid")) == (3, new.hello.pid)
-
-
-def test_free_slots_pass_an_older_node(node: FakeNode, tmp_path: Path) -> None:
-    configure(node, revision=2)
-    old, _ = start_fleet(node, tmp_path, "slots = 3")
-    holds(tmp_path, 1)[0].start(old)
-    configure(node, revision=1)
-    drain(old)
-    tried = next_link(node)
-    tried.call("pid")
-    assert tried.wait(lambda: tried.goodbye)
-    assert not tried.results
-    configure(node, revision=2)
-
-    def is_served() -> bool:
-        link = next_link(node)
-        link.call("pid")
-        assert link.wait(lambda: link.goodbye or link.results)
-        return bool(link.results) and link.hello.slots == 2
-
-    wait_until(is_served)
 
 
 def test_a_stuck_call_ends_an_otherwise_idle_worker(node: FakeNode, tmp_path: Path) -> None:

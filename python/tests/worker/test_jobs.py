@@ -15,8 +15,7 @@ from snakepit._values import _encoding
 from tests.support.fake_node import FakeNode, Link
 from tests.support.waiting import Gate
 
-NEW = {"may_submit": True}
-ATTEMPT = {**NEW, "job": wire.JobAttempt(id="j@s", attempt=1, idempotency_key="k")}
+ATTEMPT = {"job": wire.JobAttempt(id="j@s", attempt=1, idempotency_key="k")}
 
 
 @pytest.fixture(scope="module")
@@ -47,38 +46,26 @@ def test_the_description_has_the_rules_of_durable_tools(link: Link) -> None:
     }
 
 
-def test_an_older_node_gets_neither_changes_without_their_jobs_nor_durable_tools(link: Link) -> None:
-    for tool, arguments in (("place", {}), ("turn", {"text": "a"})):
-        result = link.result(start(link, tool, {}, "s", **arguments))
-        assert (result.error.type, result.commit) == ("Refused", b"")
-        assert result.error.hint == "upgrade all nodes of the cluster"
+def test_a_durable_tool_runs_only_as_a_job_or_a_stream(link: Link) -> None:
+    result = link.result(start(link, "turn", {}, "s", text="a"))
+    assert (result.error.type, result.commit) == ("Refused", b"")
     assert link.error(link.call("serial_count", stream=True, to=1)).type == "Refused"
     assert link.result(link.call("durable_count", stream=True, to=1)).success
 
 
 def test_jobs_travel_with_the_changes_and_end_a_chain(link: Link) -> None:
     values = wire.SessionValues(state=pb.SessionState(created_ms=1), complete=True)
-    links = [{**NEW, "values": values, "chain": 1, "link": number} for number in (1, 2)]
+    links = [{"values": values, "chain": 1, "link": number} for number in (1, 2)]
     first, second = link.call_many([("place", {})] * 2, session="s", fields=links)
     commit = sessions.CommitRequest.FromString(link.result(first).commit)
     assert [change.name for change in commit.changes] == ["placed"]
     assert [(job.name, job.tool) for job in commit.submits] == [(link.value(first), "echo")]
     assert link.result(second).not_begun
-    assert link.result(start(link, "place", NEW, "s", fails=True)).commit == b""
+    assert link.result(start(link, "place", {}, "s", fails=True)).commit == b""
 
 
-def test_only_the_newest_progress_is_sent(link: Link, gate: Gate) -> None:
-    sequence = start(link, "count", ATTEMPT, to=2000, gate=gate.path)
-    assert link.wait(lambda: {"at": 2000} in progress(link, sequence))
-    gate.open()
-    assert link.value(sequence) == {"at": 2000}
-    assert len(progress(link, sequence)) < 1000
-    assert sequence not in link.chunks
-
-
-def test_a_node_that_wants_items_gets_all_before_the_result(link: Link) -> None:
-    job = wire.JobAttempt(id="j@s", attempt=1, wants_items=True)
-    sequence = start(link, "count", {**NEW, "job": job}, to=2000)
+def test_all_items_arrive_before_the_result(link: Link) -> None:
+    sequence = start(link, "count", ATTEMPT, to=2000)
     assert link.result(sequence).metadata["items"] == "2000"
     assert progress(link, sequence) == [{"at": number} for number in range(1, 2001)]
 
@@ -87,8 +74,7 @@ def test_a_node_that_wants_items_gets_all_before_the_result(link: Link) -> None:
 def test_a_blocked_generator_holds_back_neither_its_items_nor_heartbeats(
     link: Link, gate: Gate, tool: str
 ) -> None:
-    job = wire.JobAttempt(id="j@s", attempt=1, wants_items=True)
-    sequence = start(link, tool, {**NEW, "job": job}, to=500, gate=gate.path)
+    sequence = start(link, tool, ATTEMPT, to=500, gate=gate.path)
     assert link.wait(lambda: len(progress(link, sequence)) == 500)
     assert link.beats(2)
     gate.open()
@@ -131,4 +117,4 @@ def test_a_generator_ends_at_its_deadline(link: Link, tmp_path: Path) -> None:
 
 def test_a_missing_session_is_final_but_only_jobs_say_so(link: Link) -> None:
     assert link.error(start(link, "unsendable", ATTEMPT)).no_retry
-    assert not link.error(start(link, "next_day", NEW)).no_retry
+    assert not link.error(start(link, "next_day", {})).no_retry

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
-from snakepit._running import CUTS_SINCE
 from snakepit.worker._workflows import _engine
 from tests.support.fake_journal import FakeJournal
 from tests.support.fake_node import FakeNode, Link
@@ -33,7 +32,7 @@ def worker(journal: FakeJournal) -> Link:
 
 
 def attempt(link: Link, tool: str, **arguments: object) -> int:
-    job = wire.JobAttempt(id="j@s", attempt=1, idempotency_key="k", cluster_version=CUTS_SINCE)
+    job = wire.JobAttempt(id="j@s", attempt=1, idempotency_key="k")
     return link.call_many([(tool, arguments)], session="s", deadline_ms=TIMEOUT_MS, fields=[{"job": job}])[0]
 
 

@@ -25,7 +25,7 @@ MODES = {
     "thread-sensitive": {**MANY, "SNAKEPIT_THREAD_SENSITIVE": "1"},
     "asyncio": {**MANY, "SNAKEPIT_WORKER_CONCURRENCY": "asyncio"},
 }
-JOB = [{"may_submit": True, "job": wire.JobAttempt(id="j@s", attempt=1, wants_items=True)}]
+JOB = [{"job": wire.JobAttempt(id="j@s", attempt=1)}]
 
 # What a tool does, and the type of its error; empty if it succeeds.
 ANY_TOOL = {

@@ -1,4 +1,4 @@
-"""A shop whose providers fail on demand. It uses only what workers of 0.6.0 have too.
+"""A shop whose providers fail on demand.
 
 Each job's `shop` is a folder. A file `down-EFFECT` in it fails that effect, and `effects` lists all tries.
 """

@@ -9,7 +9,7 @@ import uuid
 import pytest
 
 from snakepit import connect, testing
-from snakepit.errors import Denied, NotFound, Refused
+from snakepit.errors import Denied, NotFound
 from tests.api.client import Api
 from tests.deploy.projects import Deployer
 from tests.jobs import nodes
@@ -136,14 +136,6 @@ def test_retries_and_their_children_keep_the_first_submitter(session_of, tool, a
         session_of("ops")["go"] = True
         session_of("ops").job("first").result()
     check_answerers(session_of, asking, ["web/staff-eve"], "web/staff-max")
-
-
-def test_the_option_is_refused_until_all_nodes_are_upgraded():
-    with nodes.running(1, access_tools, 1, {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "13"}) as old:
-        job = old.client.create_session("s").submit("refund", by=["*"])
-        with pytest.raises(Refused, match="exclude_submitter needs version 14"):
-            job.result()
-        assert (job.status().state, list(job.status().questions)) == ("waiting", [])
 
 
 def test_doctor_names_the_questions_that_no_user_can_answer(office):

@@ -6,7 +6,8 @@ import pytest
 
 from snakepit import Session, current_job, step
 from snakepit.errors import ToolError
-from snakepit.worker._workflows import _journal
+from snakepit.worker._workflows._cuts import Remainder
+from snakepit.worker._workflows._model import Entry
 from tests.workflows import test_guards
 from tests.workflows.test_guards import DAY, do, done
 
@@ -28,9 +29,14 @@ def outage():
     return pay
 
 
-@pytest.mark.parametrize("can_cut", [True, False])
-def test_the_last_failed_step_runs_again_with_its_key(start, outage, can_cut, monkeypatch):
-    monkeypatch.setattr(_journal, "CUTS_SINCE", 0 if can_cut else 1000)
+def reopen(_remainder, history):
+    """The entry that stored journals may have in place of a cut."""
+    return Entry("reopen", history.entries[-1].number + 1, history.began_ms)
+
+
+@pytest.mark.parametrize("plan_retry", [Remainder._plan_retry, reopen])
+def test_the_last_failed_step_runs_again_with_its_key(start, outage, plan_retry, monkeypatch):
+    monkeypatch.setattr(Remainder, "_plan_retry", plan_retry)
     job = start(lambda: [step(outage)(order) for order in range(3)])
     outage.orders.clear()
     assert (job.retry().result(), done, len(outage.keys[1])) == ([0, 1, 2], [0, 1, 2], 1)

@@ -7,13 +7,11 @@ from datetime import UTC, datetime
 
 import pytest
 
-from snakepit.errors import Refused
 from tests.api.client import Api
-from tests.differential.test_releases import RELEASES, extract
-from tests.jobs.nodes import POOL, running
+from tests.jobs.nodes import running
 from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import needs_nodes
-from tests.support.waiting import WAIT_S, wait_until
+from tests.support.waiting import WAIT_S
 from tests.workflows import shop_tools
 from tests.workflows.shop import Shop
 
@@ -183,41 +181,3 @@ def test_the_incidents_of_the_runbook_with_300_jobs(tmp_path, capfd):
         assert {job.result() for job in deliveries[10:]} == {"home"}
         assert len(shop.done("charge")) == len(set(shop.done("charge"))) == 282
         assert len(shop.done("ship")) == 141
-
-
-def test_only_a_plain_retry_works_until_all_nodes_are_upgraded(tmp_path):
-    with running(1, shop_tools, 1, {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "13"}) as nodes:
-        shop = Shop(nodes.client, tmp_path, nodes)
-        with shop.fault("down-ship"):
-            job = shop.submit("simple", "a")
-            patient = shop.submit("patient", "b")
-        with pytest.raises(Refused, match="on all nodes"):
-            job.retry(from_step="ship")
-        with pytest.raises(Refused, match="has not finished"):
-            patient.retry()
-        job.retry().result()
-
-
-@pytest.mark.parametrize("is_sealed", [False, True])
-def test_workers_of_0_6_block_on_a_cut(tmp_path, tmp_path_factory, is_sealed):
-    source = tmp_path_factory.mktemp("release")
-    extract(RELEASES["0.6.0"][0], source)
-    pool = {"env": {"PYTHONPATH": f"{source}/python/src"}}
-    with running(1, shop_tools, 1, **pool) as nodes:
-        shop = Shop(nodes.client, tmp_path, nodes, is_sealed=is_sealed)
-        with shop.fault("down-ship"):
-            shop.submit("with_status", "a")
-            shop.submit("patient", "b")
-            shop.submit("simple", "c")
-        for line in ("a --from ship", "b", "c"):
-            shop.text(f"retry {line}")
-        shop.settle()
-        assert [line.split()[2] for line in shop.text("ls --state open").splitlines()[1:]] == ["blocked"] * 2
-        assert shop.done("ship") == ["c"]
-
-        old = {worker.pid for worker in nodes.client.workers()}
-        nodes.put_pool(POOL, shop_tools, 1)
-        wait_until(lambda: old.isdisjoint(worker.pid for worker in nodes.client.workers()))
-        shop.text("retry --all --state blocked")
-        assert shop.settle() == {"succeeded": 3}
-        assert shop.done("charge") == shop.done("ship") == ["a", "b", "c"]

@@ -1,4 +1,4 @@
-"""Workflows on real nodes, through deploys, restores, upgrades, limits and permissions."""
+"""Workflows on real nodes, through deploys, restores, limits and permissions."""
 
 import contextlib
 import json
@@ -15,7 +15,6 @@ from tests.jobs import nodes
 from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import metric, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
-from tests.workflows import pattern_tools
 
 pytestmark = needs_nodes
 
@@ -138,11 +137,3 @@ def test_a_wait_past_a_limit_does_not_repeat_the_step_before_it(shop):
     with pytest.raises(Refused, match="the limit is 16"):
         job.retry().result()
     assert job.status().attempt == 2
-
-
-def test_a_submit_is_refused_until_all_nodes_are_upgraded():
-    with (
-        nodes.running(1, pattern_tools, 1, {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "12"}) as old,
-        pytest.raises(Refused, match="upgrade"),
-    ):
-        old.client.submit("square", n=2)

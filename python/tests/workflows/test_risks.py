@@ -3,10 +3,6 @@
 import pytest
 
 from snakepit import testing
-from snakepit._client._ops.jobs import Address
-from snakepit._client._ops.retries import Retry
-from snakepit._client._scope import Scope
-from snakepit._proto.session_v1_pb2 import RetryPlan
 from snakepit.errors import Refused
 from tests.jobs.nodes import running
 from tests.support.waiting import WAIT_S, wait_until
@@ -220,13 +216,6 @@ def test_a_child_belongs_to_a_rerun_only_once_that_has_submitted_it_again(shop):
     assert risks(shop) == {"a.1.0": "its parent a was rerun without it"}
     parent.retry().result(WAIT_S)
     assert risks(shop) == {}
-
-
-def test_a_plan_of_an_earlier_release_is_not_taken_for_a_safe_one():
-    steps = Retry(skip_risky=True).run(Address(Scope("shop"), "a"))
-    next(steps)
-    with pytest.raises(Refused, match="can't check"):
-        steps.send(RetryPlan())
 
 
 def test_a_reason_names_the_step_whose_exception_has_ended_the_workflow(shop):

@@ -21,7 +21,6 @@ from snakepit._client._snapshot import Snapshot
 from snakepit._client._traces import is_ours
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._transport import _methods, _status
 from snakepit._values import _encoding
 from snakepit.errors import Invalid, Refused, VariableNotFoundError
 
@@ -87,7 +86,6 @@ class Draft:
         "_submits",
         "_written",
         "is_sent",
-        "may_submit",
         "observer",
     )
 
@@ -102,8 +100,6 @@ class Draft:
         self._has_ended = False
         # Whether this process has sent the commit, so that its jobs may exist.
         self.is_sent = False
-        # A node that does not know jobs would commit the changes of an atomic tool without them.
-        self.may_submit = True
         self.observer: Observer | None = None
         # Created when a list or a map is handed out.
         self._copies: _lost_changes.Copies | None = None
@@ -347,8 +343,6 @@ class Draft:
     def submit(self, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> jobs.Address:
         """Keep a job, which exists after the commit."""
         scope = jobs.of_session(self._scope)
-        if not self.may_submit:
-            raise _status.too_old(_methods.COMMIT_JOBS.feature)
         if options.principal not in ("", scope.principal):
             raise Invalid(
                 "jobs submitted in a transaction use its principal and cannot override it",

@@ -7,8 +7,6 @@ from collections import deque
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal
 
-import grpc
-
 from snakepit._client._ops import jobs
 from snakepit._client._scope import Call, Scope
 from snakepit._proto import session_v1_pb2 as pb
@@ -94,8 +92,6 @@ class JobReader:
 
     def delay_after(self, error: SnakepitError) -> float:
         """The delay in seconds before the next request. Raises the error if the stream cannot continue."""
-        if _status.status_code(error.__cause__) is grpc.StatusCode.UNIMPLEMENTED:
-            error = _status.too_old(_methods.STREAM_JOB.feature)
         if not self._failures:
             self._give_up_at = time.monotonic() + _attempts.TIMEOUT_S
         self._failures += 1

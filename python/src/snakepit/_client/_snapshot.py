@@ -12,7 +12,7 @@ Those of earlier links of a chain belong to no moment that a node can show yet, 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from snakepit._client._ops import batches, lists
 from snakepit._client._scope import Scope, Steps
@@ -20,9 +20,7 @@ from snakepit._client._sent_values import Sent
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._transport import _methods
-from snakepit.errors import Conflict, Invalid, Refused, VariableNotFoundError
-
-R = TypeVar("R")
+from snakepit.errors import Conflict, Invalid, VariableNotFoundError
 
 # A transaction that reads more variables one by one reads the whole session.
 _SEEN_MAX: Final = 256
@@ -105,7 +103,7 @@ class Snapshot:
         yield from self.load((name,))
         variable = self._seen.get(name)
         if variable is not None and variable.unsent_items:
-            yield from self._of_its_version(name, lists.complete(self._scope, variable))
+            yield from lists.complete(self._scope, variable)
         return variable
 
     def peek(self, name: str) -> Steps[pb.Variable | None]:
@@ -141,7 +139,7 @@ class Snapshot:
             return []
         if lists.is_unsent(variable):
             steps = lists.last_of(self._scope, variable, min(count, variable.unsent_items))
-            return lists.decode((yield from self._of_its_version(name, steps)))
+            return lists.decode((yield from steps))
         value = decode(variable.value, variable.binary_value or None)
         if not isinstance(value, list):
             raise Invalid(f"variable {name} is not a list", hint="read it with get")
@@ -254,8 +252,6 @@ class Snapshot:
 
     def _read(self, names: Iterable[str]) -> Steps[batches.Moment]:
         moment = yield from batches.read_together(self._scope, names, bypass_cache=True)
-        if moment.state is None:
-            raise _too_old()
         self._note_moment(moment.state)
         return moment
 
@@ -282,7 +278,7 @@ class Snapshot:
         """The last items. None if there is no list, which only a read of the variable can show as a fact."""
         try:
             return (yield from lists.tail(self._scope, name, count))
-        except (VariableNotFoundError, Invalid, Conflict):
+        except (VariableNotFoundError, Invalid):
             return None
 
     def _note_tail(self, name: str, tail: lists.Tail) -> Steps[None]:
@@ -304,13 +300,6 @@ class Snapshot:
             self._tails.remove(name)
             raise
 
-    def _of_its_version(self, name: str, steps: Steps[R]) -> Steps[R]:
-        """Read items of a long list. Nodes of earlier releases have only those of its current version."""
-        try:
-            return (yield from steps)
-        except Conflict:
-            raise self.outdated(f"variable {name}") from None
-
     def _load_all(self) -> Steps[None]:
         if self._whole:
             return
@@ -320,8 +309,6 @@ class Snapshot:
         while True:
             request = pb.ListVariablesRequest(session_id=self._scope.id, page_token=token)
             page = yield self._scope.call(_methods.LIST_VARIABLES, request, lambda page: page)
-            if not page.HasField("state"):
-                raise _too_old()
             if state not in (None, page.state):
                 raise self.outdated("the session")
             state, token = page.state, page.next_page_token
@@ -336,7 +323,3 @@ class Snapshot:
 
 def _identity(variable: pb.Variable | None) -> tuple[str, int]:
     return ("", 0) if variable is None else (variable.id, variable.version)
-
-
-def _too_old() -> Refused:
-    return Refused("this node cannot run transactions yet", hint="upgrade all nodes of the cluster")

@@ -17,15 +17,12 @@ from snakepit._offers.grpc_stream import GrpcStream
 from snakepit._offers.transfer import transfer
 from snakepit._proto.worker_v1_pb2 import Exit, Heartbeat, Hello, Welcome
 from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
-from snakepit.errors import Unavailable
 from snakepit.worker._connection._connection import Connection, Observer, begin_drain
 from snakepit.worker._execution._instances import Instances
 from snakepit.worker._runtime import _life
 from snakepit.worker._runtime._output import logger
 from snakepit.worker._scheduling._dispatcher import Dispatcher
 
-# The first revision of a node that obeys `Heartbeat.slots`.
-_SLOTS_CHANGE_SINCE: Final = 2
 _LOST_CALL: Final = "a call that was lost with its stream did not end within the pool's cancel_grace_ms"
 
 
@@ -41,8 +38,6 @@ class Streams:
         self._on_leave = on_leave
         # The oldest comes first.
         self._streams: list[Stream] = []
-        # Whether the last node could give the worker its other slots later. If not, the next one hardly can.
-        self._may_divide_slots = False
         self._changed = asyncio.Event()
 
     @property
@@ -60,15 +55,10 @@ class Streams:
         await self._wait(lambda: not self._streams)
 
     def add(self, stream: Stream) -> None:
-        """A node has accepted a stream. Raises Unavailable if the worker should try another node."""
+        """A node has accepted a stream."""
         for earlier in self._streams:
             earlier.dispatcher.release_threads()
         self._streams.append(stream)
-        may_divide_slots = stream.welcome.revision >= _SLOTS_CHANGE_SINCE
-        if not may_divide_slots and stream.slots < self.slots:
-            stream.dispatcher.drain()
-            raise Unavailable("its older release needs all slots, and earlier calls still hold some")
-        self._may_divide_slots = may_divide_slots
         if self.leaving.is_set():
             stream.leave()
         self.update()
@@ -100,8 +90,6 @@ class Streams:
         self._changed.set()
 
     def _has_room(self) -> bool:
-        if not self._may_divide_slots:
-            return not self._streams
         return self.free_slots > 0 and all(stream.dispatcher.is_draining for stream in self._streams)
 
     async def _wait(self, condition: Callable[[], bool]) -> None:
@@ -143,7 +131,7 @@ class Stream(Observer):
     def leave(self) -> None:
         """Ask the node for no more work."""
         if self.is_open:
-            begin_drain(self.welcome, self.dispatcher)
+            begin_drain(self.dispatcher)
 
     def follow(self, earlier: list[Stream]) -> None:
         """Use what the calls of the earlier streams leave free, and tell the node about any change."""

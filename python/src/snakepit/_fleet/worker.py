@@ -24,7 +24,7 @@ from snakepit._offers.node_offer import CREDITS_PER_SLOT, DELAY_MAX_S, DELAY_MIN
 from snakepit._proto.worker_v1_pb2 import Hello
 from snakepit._transport._channels import Tls
 from snakepit._transport._status import is_untrusted
-from snakepit._transport._wording import has_no_fleets, split_hint
+from snakepit._transport._wording import split_hint
 from snakepit.errors import Refused, SnakepitError, Unavailable
 from snakepit.worker import _host, _worker
 from snakepit.worker._calls._telemetry import Telemetry
@@ -186,7 +186,5 @@ def _image_code(adapter_code: str, project: Project) -> str:
 
 
 def _explained(error: SnakepitError) -> SnakepitError:
-    if has_no_fleets(error.message):
-        return Refused("the node is older than 0.9.0, and has no fleets", hint="upgrade the cluster")
     message, hint = split_hint(error.message)
     return Refused(message, hint=hint or "check the connection string in SNAKEPIT_ENDPOINTS")

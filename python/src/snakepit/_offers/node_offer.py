@@ -20,7 +20,7 @@ from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
 from snakepit._transport._methods import PRINCIPAL
 from snakepit.errors import Refused, SnakepitError, Unavailable
 from snakepit.worker._calls._telemetry import Telemetry
-from snakepit.worker._connection._connection import EXTERNAL_SINCE, Connection, begin_drain
+from snakepit.worker._connection._connection import Connection, begin_drain
 from snakepit.worker._connection._hello import hello
 from snakepit.worker._execution._instances import Instances
 from snakepit.worker._host import Host
@@ -101,8 +101,7 @@ class Offer:
             message.adapter = settings.host.name
             message.is_secondary = source is not None
             welcome = await connection.handshake(message)
-            # An older node sends jobs in any case, and wouldn't say when it has stopped.
-            if source and candidate and welcome.revision >= EXTERNAL_SINCE:
+            if source and candidate:
                 source.add(candidate, connection.send_heartbeat)
             self.node_id = welcome.node_id
             logger.info("%s: node %d accepted the tools of %s", self.target, welcome.node_id, settings.name)
@@ -131,7 +130,7 @@ class Offer:
         )
         if candidate is not None:
             candidate.dispatcher = dispatcher
-        draining = asyncio.create_task(self._drain_on_stop(welcome, dispatcher), name="drain")
+        draining = asyncio.create_task(self._drain_on_stop(dispatcher), name="drain")
         try:
             if not await transfer(
                 connection, welcome, dispatcher, settings.instances, (self.target, settings.tls)
@@ -140,9 +139,9 @@ class Offer:
         finally:
             draining.cancel()
 
-    async def _drain_on_stop(self, welcome: Welcome, dispatcher: Dispatcher) -> None:
+    async def _drain_on_stop(self, dispatcher: Dispatcher) -> None:
         await self._stopping.wait()
-        begin_drain(welcome, dispatcher)
+        begin_drain(dispatcher)
 
     def _record_attempt(self, error: SnakepitError | None) -> None:
         self.error = error

@@ -3,13 +3,25 @@
 from __future__ import annotations
 
 import json
+import re
 from fnmatch import fnmatchcase
-from typing import Literal
+from typing import Final, Literal
 
 from snakepit._proto.snakepit_bridge_pb2 import ChangeCause, Variable
 from snakepit.errors import Denied, Invalid
 
 Action = Literal["read", "write"]
+
+# Unicode's control characters, line separators and overrides of the text direction.
+_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+
+
+def checked_principal(principal: str) -> str:
+    """Return the principal. Raises Invalid if a node would reject it."""
+    if found := _CONTROL.search(principal):
+        problem = f"the principal contains the control character U+{ord(found[0]):04X}"
+        raise Invalid(problem, hint="remove it from the name")
+    return principal
 
 
 def matches(glob: str, name: str) -> bool:

@@ -18,7 +18,7 @@ from snakepit._client._ops.submits import OWN_SESSIONS, random_name
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import JobAttempt
-from snakepit._running import CUTS_SINCE, StopRequest, current
+from snakepit._running import StopRequest, current
 from snakepit._testing import _risks, _support
 from snakepit._testing._access import matches
 from snakepit._testing._arguments import check_arguments
@@ -32,6 +32,7 @@ from snakepit._testing._worker import UNSAFE_REPLAY
 from snakepit._testing._workflows import Workflows
 from snakepit._tools._workflow import MARK
 from snakepit._transport import _methods
+from snakepit._transport._wording import split_hint
 from snakepit._values._durations import to_ms
 from snakepit.worker._jobs._hazards import FAILED_STEP, WARNING
 
@@ -356,12 +357,11 @@ class Jobs:
         sees_all = principal in ("", "test")
         for key in sorted(self._jobs, key=lambda key: (not self._jobs[key].is_open, key)):
             job = self._show(self._jobs[key], request.with_submit)
-            is_selected = request.session_id in ("", job.session_id) and request.tool in ("", job.tool)
             questions = [it for it in job.questions if sees_all or may_answer(it, principal)]
             job.ClearField("questions")
             job.questions.extend(questions if "asking" in request.states else ())
             is_in_state = job.state in request.states or (job.blocked and "blocked" in request.states)
-            if is_selected and (not request.states or is_in_state or job.questions):
+            if _passes_filters(job, request) and (not request.states or is_in_state or job.questions):
                 response.jobs.append(job)
         return response
 
@@ -493,10 +493,7 @@ class Jobs:
                 attempt=shown.attempt,
                 due_ms=shown.due_ms,
                 idempotency_key=job.key,
-                node_version=CUTS_SINCE,
-                cluster_version=CUTS_SINCE,
                 now_ms=_real_ms() + self._now_ms,
-                wants_items=True,
             )
             rules = (self._find_tool(shown.tool) or pb.ToolSpec()).durable
             timeout_ms = job.submit.timeout_ms or rules.timeout_ms or math.inf
@@ -630,3 +627,18 @@ def _request(job: Stored) -> pb.ExecuteToolRequest:
 def _real_ms() -> int:
     # Rounded up, so that `start_at=datetime.now(UTC)` is due at once.
     return -(-time.time_ns() // 1_000_000)
+
+
+def _passes_filters(job: sessions.Job, request: sessions.ListJobsRequest) -> bool:
+    """Whether a job matches all filters of a list, apart from the states."""
+    time_ms = job.submitted_ms if job.state in ops.OPEN else job.ended_ms
+    principals = (job.principal, job.first_principal)
+    return (
+        request.session_id in ("", job.session_id)
+        and request.tool in ("", job.tool)
+        and (not request.user or any(f"{name}/".startswith(f"{request.user}/") for name in principals))
+        and matches(request.name or "*", job.name)
+        and request.reason.lower() in split_hint(job.reason)[0].lower()
+        and request.since_ms <= time_ms
+        and (not request.until_ms or time_ms < request.until_ms)
+    )

@@ -23,7 +23,7 @@ from snakepit._proto.session_v1_pb2 import (
 )
 from snakepit._proto.worker_v1_pb2 import JobAttempt, Progress
 from snakepit._running import StopRequest, current
-from snakepit._testing import _support
+from snakepit._testing import _access, _support
 from snakepit._testing._call_keys import CallKeys, as_submit, identity, key_reused
 from snakepit._testing._endpoints import AsyncMemoryEndpoints, MemoryEndpoints, replacing
 from snakepit._testing._job_streams import JobStream
@@ -72,12 +72,13 @@ class Node:
     def answer(self, method: Method[Q, A], request: Q, invocation: Invocation | None = None) -> Any:
         """The response to a request of a client, or of a tool."""
         _support.check_request(method, request)
+        caller = self._caller(method)
         if isinstance(request, ListToolsRequest):
             specs = sorted(self._worker.specs, key=lambda spec: spec.name)
             return ListToolsResponse(
                 tools=[ListToolsResponse.Tool(spec=spec, nodes=[NODE_ID]) for spec in specs]
             )
-        cause = pb.ChangeCause(principal=self._caller(method), node=NODE_ID)
+        cause = pb.ChangeCause(principal=caller, node=NODE_ID)
         if invocation is not None:
             call = invocation.call
             cause = pb.ChangeCause(
@@ -207,6 +208,7 @@ class Node:
     def stream(self, method: Method[Q, A], request: Q) -> ChunkStream | JobStream:
         """The items of a streaming tool or a job. Other streams, such as watches, are not supported."""
         _support.check_request(method, request)
+        caller = self._caller(method)
         if isinstance(request, StreamJobRequest):
             return self.jobs.stream(request)
         if not isinstance(request, pb.ExecuteToolRequest):
@@ -225,9 +227,7 @@ class Node:
             request.metadata["idempotency_key"] = request.job_key
             request.parameters_if_declared["idempotency_key"].CopyFrom(request.parameters["idempotency_key"])
             del request.parameters["idempotency_key"]
-        name, _ = self._submit_call(
-            method, request, pb.ChangeCause(principal=self._caller(method), node=NODE_ID)
-        )
+        name, _ = self._submit_call(method, request, pb.ChangeCause(principal=caller, node=NODE_ID))
         return self.jobs.stream(StreamJobRequest(session_id=request.session_id, name=name), is_call=True)
 
     def close(self) -> None:
@@ -259,4 +259,4 @@ class Node:
         return call_id
 
     def _caller(self, method: Method[Any, Any]) -> str:
-        return dict(method.metadata).get(_methods.PRINCIPAL, self._principal)
+        return _access.checked_principal(dict(method.metadata).get(_methods.PRINCIPAL, self._principal))

@@ -173,9 +173,6 @@ class Worker:
         """Never, because there is no connection."""
         return False
 
-    def end_progress(self, sequence: int) -> None:
-        """Does nothing, because no progress is held back."""
-
     def close(self) -> None:
         """Clean up the adapter."""
         for stream in list(self._streams.values()):
@@ -248,7 +245,6 @@ class Worker:
             stream=request.stream,
             nested_arrays=request.nested_arrays,
             atomic=bool(request.session_id),
-            may_submit=True,
             job=job,
         )
         return Invocation(call, self._host.find(request.tool_name), time.monotonic())

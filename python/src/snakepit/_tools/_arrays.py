@@ -210,7 +210,7 @@ def _is_plain(table: Any) -> bool:
 
 
 def _table(role: Role, name: str, value: Any) -> Any:
-    """Create a table. That of a typed result has a description, unless its worker is older."""
+    """Create a table. That of a typed result has a description, unless the result was stored without one."""
     types = getattr(value, "types", None)
     if isinstance(types, _table_types.Described):
         return _described_table(role, name, dict(value) if isinstance(value, dict) else list(value), *types)
@@ -242,7 +242,6 @@ def _described_table(role: Role, name: str, form: Any, described: dict[str, Any]
         return read("")
     _table_changes.warn(table, changed, source)
     if role != "result" or not _table_readers.is_in_job():
-        _table_changes.announce(table, _table_types.unlike_json(described), source)
         return table
     # A job may have passed this table to a step before, whose stored result is found by its arguments.
     as_before = read("")

@@ -14,7 +14,7 @@ from snakepit._tools._tool import metadata_of
 from snakepit._values._argument_types import DTYPES_PREFIX
 
 # The key in a call's metadata. Nodes ignore this prefix when they compare submits, so a named job stays the
-# same job after its function has moved. Older workers take it for an argument that no tool can have.
+# same job after its function has moved. No tool can have an argument of this name.
 KEY: Final = f"{DTYPES_PREFIX}*"
 _PLACEHOLDERS: Final = frozenset(("NotImplemented", "Ellipsis", "dict", "list", "set", "tuple"))
 _BY_NAME: Final = frozenset(

@@ -55,7 +55,7 @@ class Readers:
     """Makes readers. It remembers those of classes and aliases, because these can contain themselves.
 
     - `limits`: check those inside `Annotated`, as tools expect for their arguments.
-    - `basic`: convert only what the workers of all releases convert.
+    - `basic`: only the conversions that the notes of stored typed calls assume.
     - `typed`: the pool has `typed_results`, so check dtypes and pydantic's own types too.
     """
 

@@ -69,16 +69,6 @@ def warn(
             _note_loss(source, f"{_CHANGES}: {describe(table, lost)}")
 
 
-def announce(table: Any, changed: Sequence[int | None], source: str) -> None:
-    """Tell a typed caller which columns have other types than in 0.8.0, because filters miss silently."""
-    if changed:
-        _log(
-            f"a table in {source} keeps the tool's own types, where 0.8.0 delivered plain strings and "
-            f"numbers: {describe(table, changed)}; hint: compare dates, decimals and UUIDs with such "
-            "objects, not with strings"
-        )
-
-
 def describe(table: Any, changed: Sequence[int | None]) -> str:
     """Name the columns at these positions."""
     if not changed:

@@ -53,7 +53,7 @@ def read(name: str, value: Any) -> Reading:
 
 
 def infer(name: str, value: Any) -> Any:
-    """The library's own guess, which is what 0.9.0 and earlier delivered."""
+    """The library's own guess. The keys of stored steps may depend on it."""
     library, _, kind = name.partition(".")
     make = getattr(sys.modules[library], kind)
     if library == "polars" or kind == "Index" or not isinstance(value, dict):

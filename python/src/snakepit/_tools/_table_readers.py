@@ -1,7 +1,7 @@
 """Decides what becomes of a table that its library would misread, or that can't equal its JSON.
 
 An argument is corrected or rejected. A result is corrected or reported. But inside a job, a result stays as
-earlier releases read it, because the job may have passed it to a step, which is found by its arguments.
+its library guesses it, because the job may have stored steps whose keys were computed from that guess.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from typing import Any, Final, Literal
 from snakepit._running import current, workflow_body
 from snakepit._tools import _table_changes, _table_json
 
-# What a table is to the code that reads it. No step of an earlier release can depend on an `exact result`:
-# it is a tool's own before it is sent, or it is in a pydantic model, which those releases rejected.
+# What a table is to the code that reads it. No stored step depends on the guess for an `exact result`:
+# it is a tool's own before it is sent, or it is in a pydantic model, where tables were never guessed.
 Role = Literal["argument", "result", "exact result"]
 
 
 @dataclass(slots=True)
 class Corrections:
-    """The parts of a job's arguments that earlier releases read differently."""
+    """The parts of a job's arguments that their library would misread."""
 
     parts: list[str] = field(default_factory=list)
 
@@ -45,7 +45,7 @@ def reading(source: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def as_before() -> Iterator[None]:
-    """Read tables as 0.9.0 did, and reject those that it rejected."""
+    """Read or reject tables as their library does, for the stored steps that depend on its guess."""
     token = _is_as_before.set(True)
     try:
         yield
@@ -89,7 +89,7 @@ def _read_argument(name: str, value: Any) -> Any:
     try:
         table, corrected, lossy = _table_json.read(name, value)
     except Exception:
-        # Earlier releases accepted some tables that are rejected now.
+        # The job may have stored steps for the library's guess.
         if found is not None and _inferred(name, value) is not None:
             found.parts.append("its layout")
         raise
@@ -102,7 +102,7 @@ def _read_argument(name: str, value: Any) -> Any:
 
 
 def _inferred(name: str, value: Any) -> Any:
-    """The table of earlier releases; None if they rejected this JSON."""
+    """The library's guess; None if it rejects this JSON."""
     try:
         return _table_json.infer(name, value)
     except Exception:

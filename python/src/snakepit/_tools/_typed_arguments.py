@@ -1,6 +1,6 @@
 """Lets the arguments of a typed call arrive as the caller gave them.
 
-They have the same JSON as in a call by name, which keeps idempotency keys and older workers working. The
+They have the same JSON as in a call by name, which keeps idempotency keys working. The
 client tries the worker's conversion, and adds a note to the metadata only if that would lose something,
 because metadata counts when a node compares two submits.
 """
@@ -26,7 +26,7 @@ from snakepit._values._misfit import MisfitError, name_of
 
 Encoded = tuple[WireAny, bytes | None]
 
-# The key of the notes. Older workers take it for the types of an argument that no tool can have.
+# The key of the notes. No tool can have an argument of this name.
 KEY: Final = f"{_argument_types.PREFIX}*"
 
 _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
@@ -50,7 +50,7 @@ class Parameters:
 
     @functools.cached_property
     def _basic(self) -> dict[str, Reader]:
-        # The worker can be older than the client. Also, equal submits need equal notes in each release.
+        # Named jobs are compared by a digest that includes the notes, so these must never change.
         return _readers.parameter_readers(self._signature, basic=True)
 
     def _read_strictly(self, name: str, value: Any) -> Any:

@@ -48,7 +48,6 @@ class AsyncEndpoints(AsyncConnections):
             runs_tool=method.runs_tool,
             waits=method.waits,
             is_bound=not self._is_of_client,
-            feature=method.feature,
             final_reasons=method.final_reasons,
             absence=absence_of(self._targets, may_wait=may_wait, is_named=self._is_named),
             add_targets=self._nodes.add_named,

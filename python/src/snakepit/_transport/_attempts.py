@@ -126,7 +126,6 @@ class Attempts:
         "_broken",
         "_busy_backoff",
         "_clock",
-        "_feature",
         "_final_reasons",
         "_is_bound",
         "_is_deduplicated",
@@ -156,7 +155,6 @@ class Attempts:
         runs_tool: bool = False,
         waits: bool = True,
         is_bound: bool = False,
-        feature: str = "",
         final_reasons: tuple[str, ...] = (),
         request: Message | None = None,
         absence: Absence | None = None,
@@ -174,7 +172,6 @@ class Attempts:
         )
         self._is_deduplicated = deduplicated
         self._is_bound = is_bound and more_time_s is None
-        self._feature = feature
         self._final_reasons = final_reasons
         self._request = request
         self._attempt = self._broken = 0
@@ -216,8 +213,6 @@ class Attempts:
         Raises the error if a retry cannot help or the time is over. Its `maybe_done` covers all attempts.
         """
         exception, code = _status.from_rpc_error(error), _status.status_code(error)
-        if self._feature and code is grpc.StatusCode.UNIMPLEMENTED and type(exception) is SnakepitError:
-            exception = _status.too_old(self._feature)
         self._maybe_done = self._maybe_done or exception.maybe_done
         is_from_node = _status.DONE in _status.read_trailers(error)
         self._node_errors.pop(self.target, None)

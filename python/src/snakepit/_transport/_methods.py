@@ -54,8 +54,7 @@ class Method(Generic[Q, A]):
     If it is not `deduplicated`, a request is repeated only if it has certainly not begun, or if the method is
     `repeatable`. `metadata` is sent with each request, on any transport. `runs_tool`: if the client sets no
     time limit, the pool has one. `waits`: such a request is repeated while no worker is free.
-    `feature` is what a node lacks if it does not know the method. An error with one of `final_reasons` is
-    not retried.
+    An error with one of `final_reasons` is not retried.
     """
 
     name: str
@@ -67,7 +66,6 @@ class Method(Generic[Q, A]):
     repeatable: bool = False
     runs_tool: bool = False
     waits: bool = True
-    feature: str = ""
     final_reasons: tuple[str, ...] = ()
 
     @property
@@ -100,19 +98,9 @@ class AsyncTransport(Protocol):
         ...
 
 
-def _jobs_method(
-    name: str, request: type[Q], response: type[A], feature: str = "jobs", *, idempotent: bool = False
-) -> Method[Q, A]:
+def _jobs_method(name: str, request: type[Q], response: type[A], *, idempotent: bool = False) -> Method[Q, A]:
     """A method of the Jobs service. Nodes needn't store the response to an `idempotent` one."""
-    return Method(
-        name,
-        request,
-        response,
-        service=JOBS,
-        feature=feature,
-        deduplicated=not idempotent,
-        repeatable=idempotent,
-    )
+    return Method(name, request, response, service=JOBS, deduplicated=not idempotent, repeatable=idempotent)
 
 
 PING: Final = Method("Ping", pb.PingRequest, pb.PingResponse)
@@ -186,39 +174,21 @@ COMMIT_JOBS: Final = _jobs_method("CommitJobs", sessions.CommitRequest, sessions
 GET_JOB: Final = _jobs_method("GetJob", sessions.GetJobRequest, sessions.Job)
 LIST_JOBS: Final = _jobs_method("ListJobs", sessions.ListJobsRequest, sessions.ListJobsResponse)
 RETRY_JOB: Final = _jobs_method("RetryJob", sessions.RetryJobRequest, sessions.RetryJobResponse)
-RERUN_JOB: Final = _jobs_method(
-    "RerunJob", sessions.RerunJobRequest, sessions.RetryJobResponse, "retries from a step"
-)
-PLAN_RETRY: Final = _jobs_method(
-    "PlanRetry", sessions.RerunJobRequest, sessions.RetryPlan, "retries from a step", idempotent=True
-)
+RERUN_JOB: Final = _jobs_method("RerunJob", sessions.RerunJobRequest, sessions.RetryJobResponse)
+PLAN_RETRY: Final = _jobs_method("PlanRetry", sessions.RerunJobRequest, sessions.RetryPlan, idempotent=True)
 CANCEL_JOBS: Final = _jobs_method("CancelJobs", sessions.CancelJobsRequest, sessions.CancelJobsResponse)
-STOP_JOB: Final = _jobs_method("StopJob", sessions.StopJobRequest, sessions.StopJobResponse, "stops of jobs")
-WATCH_WITH_JOBS: Final = _jobs_method(
-    "WatchWithJobs", pb.WatchVariablesRequest, sessions.WatchUpdate, "watches of jobs"
-)
+STOP_JOB: Final = _jobs_method("StopJob", sessions.StopJobRequest, sessions.StopJobResponse)
+WATCH_WITH_JOBS: Final = _jobs_method("WatchWithJobs", pb.WatchVariablesRequest, sessions.WatchUpdate)
 PAUSE_JOBS: Final = _jobs_method("PauseJobs", sessions.PauseJobsRequest, sessions.PauseJobsResponse)
-GET_STEP: Final = _jobs_method(
-    "GetStep", sessions.GetStepRequest, sessions.GetStepResponse, "steps", idempotent=True
-)
-PUT_STEP: Final = _jobs_method(
-    "PutStep", sessions.PutStepRequest, sessions.PutStepResponse, "steps", idempotent=True
-)
-ANSWER_JOB: Final = _jobs_method(
-    "AnswerJob", sessions.AnswerJobRequest, sessions.AnswerJobResponse, "workflows"
-)
-LOAD_JOURNAL: Final = _jobs_method(
-    "LoadJournal", sessions.LoadJournalRequest, sessions.LoadJournalResponse, "workflows"
-)
+GET_STEP: Final = _jobs_method("GetStep", sessions.GetStepRequest, sessions.GetStepResponse, idempotent=True)
+PUT_STEP: Final = _jobs_method("PutStep", sessions.PutStepRequest, sessions.PutStepResponse, idempotent=True)
+ANSWER_JOB: Final = _jobs_method("AnswerJob", sessions.AnswerJobRequest, sessions.AnswerJobResponse)
+LOAD_JOURNAL: Final = _jobs_method("LoadJournal", sessions.LoadJournalRequest, sessions.LoadJournalResponse)
 APPEND_JOURNAL: Final = _jobs_method(
-    "AppendJournal", sessions.AppendJournalRequest, sessions.AppendJournalResponse, "workflows"
+    "AppendJournal", sessions.AppendJournalRequest, sessions.AppendJournalResponse
 )
-POLL_WAITS: Final = _jobs_method(
-    "PollWaits", sessions.PollWaitsRequest, sessions.PollWaitsResponse, "workflows"
-)
-STREAM_JOB: Final = _jobs_method(
-    "StreamJob", sessions.StreamJobRequest, sessions.JobUpdate, "streams of jobs"
-)
+POLL_WAITS: Final = _jobs_method("PollWaits", sessions.PollWaitsRequest, sessions.PollWaitsResponse)
+STREAM_JOB: Final = _jobs_method("StreamJob", sessions.StreamJobRequest, sessions.JobUpdate)
 
 READ_EVENTS: Final = Method("ReadEvents", cluster.ReadEventsRequest, cluster.StoredEvent, service=AUDIT)
 

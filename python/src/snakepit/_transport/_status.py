@@ -17,8 +17,8 @@ from snakepit._transport import _wording
 ERROR_KIND: Final = "x-snakepit-error-kind"
 DONE: Final = "x-snakepit-done"
 LEADER: Final = "x-snakepit-leader"
-# Older nodes do not send these: the reason, what was not found, the setting whose limit is reached, the time
-# until a circuit closes, and the position at which a watch has fallen behind.
+# The reason, what was not found, the setting whose limit is reached, the time until a circuit closes, and the
+# position at which a watch has fallen behind.
 REASON: Final = "x-snakepit-reason"
 MISSING: Final = "x-snakepit-missing"
 LIMIT: Final = "x-snakepit-limit"
@@ -133,19 +133,9 @@ def was_not_accepted(error: errors.SnakepitError) -> bool:
     return not error.maybe_done and is_resumable(error) and not is_definitive(error)
 
 
-def too_old(feature: str) -> errors.Refused:
-    """The error for a node from a release that lacks a feature."""
-    return errors.Refused(f"this cluster cannot run {feature} yet", hint="upgrade all nodes of the cluster")
-
-
 def is_busy(error: errors.SnakepitError) -> bool:
     """Whether a node refused a call only because no worker was free. A later attempt may succeed."""
-    return isinstance(error, errors.Exhausted) and not error.maybe_done and limit_of(error) in _BUSY_LIMITS
-
-
-def limit_of(error: errors.SnakepitError) -> str:
-    """The setting whose limit is reached; empty if it is not known."""
-    return error.limit if error.limit or error.reason else _wording.limit(error.message)
+    return isinstance(error, errors.Exhausted) and not error.maybe_done and error.limit in _BUSY_LIMITS
 
 
 def message_bytes_max(error: errors.SnakepitError) -> int:
@@ -232,13 +222,10 @@ def from_status(
     failure.reason, failure.limit = trailers.get(REASON, ""), trailers.get(LIMIT, "")
     if TTL_LIMITS_S in trailers:
         failure.__dict__["_ttl_limits_s"] = trailers[TTL_LIMITS_S]
-    if isinstance(failure, errors.CircuitOpen):
-        after_ms = trailers.get(RETRY_AFTER_MS) or _wording.retry_after_ms(text)
-        failure.retry_after_s = int(after_ms) / 1000 if after_ms.isdecimal() else 0.0
-    if isinstance(failure, errors.FellBehind):
-        position = trailers.get(AFTER_POSITION) or _wording.after_position(text)
-        failure.position = int(position) if position.isdecimal() else 0
-    if isinstance(failure, errors.Refused) and trailers.get(AFTER_POSITION, "").isdecimal():
+    if isinstance(failure, errors.CircuitOpen) and trailers.get(RETRY_AFTER_MS, "").isdecimal():
+        failure.retry_after_s = int(trailers[RETRY_AFTER_MS]) / 1000
+    has_position = trailers.get(AFTER_POSITION, "").isdecimal()
+    if isinstance(failure, errors.FellBehind | errors.Refused) and has_position:
         failure.position = int(trailers[AFTER_POSITION])
     return failure
 

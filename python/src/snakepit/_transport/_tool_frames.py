@@ -160,7 +160,7 @@ class FrameChannel:
                 link = _Link(stream)
                 cleanup.pop_all()
         except (FileNotFoundError, ConnectionRefusedError):
-            # The node is of an earlier release, or has stopped.
+            # The node has stopped.
             self._is_offered = False
             return None
         except OSError:

@@ -1,7 +1,7 @@
 """The only code that reads the text of an error of a node, of gRPC or of OpenSSL.
 
-Trailers come first, and `_status` reads them. The text decides where there are none: older nodes do not send
-all of them, stored errors have none, and gRPC and OpenSSL report only text.
+Trailers come first, and `_status` reads them. The text decides where there are none: in stored errors, in
+refusals inside a response, and in the errors of Elixir's server, gRPC and OpenSSL.
 """
 
 from __future__ import annotations
@@ -12,17 +12,6 @@ from typing import Final
 # Stands between a message and its hint.
 HINT: Final = "; hint: "
 
-# How nodes say that a limit is reached. A call that is bound to one busy worker is not among these, because
-# its pool is set to fail fast.
-_LIMITS: Final = {
-    "queue_max": r"^the queue of pool \S+ is full",
-    "queue_timeout_ms": r"^no worker of pool \S+ was free within|^the workers of pool \S+ are still starting",
-    "concurrent_requests_max": r"^this node already serves \d+ requests",
-    **{
-        name: name
-        for name in ("value_bytes_max", "change_bytes_max", "message_bytes_max", "batch_variables_max")
-    },
-}
 # The size and the limit of a message that is too large, in the texts of gRPC and tonic.
 _TOO_LARGE: Final = r"larger than max \((\d+) vs\. (\d+)\)|too large: found (\d+) bytes, the limit is: (\d+)"
 _OTHER_CERTIFICATE: Final = (
@@ -37,16 +26,6 @@ def split_hint(text: str, separator: str = HINT) -> tuple[str, str | None]:
     return (message, hint or None) if found else (text, None)
 
 
-def is_deadline(reason: str) -> bool:
-    """Whether an older node gives this reason when it cancels a call at its deadline."""
-    return reason == "the deadline has passed"
-
-
-def has_no_fleets(text: str) -> bool:
-    """Whether a node before 0.9.0 has refused a fleet's worker, because it only knows offers."""
-    return "the hello has no offer" in text
-
-
 def missing(text: str) -> str:
     """What was not found: `variable`, `session` or `program`; empty for other things."""
     lower = text.lower()
@@ -56,19 +35,9 @@ def missing(text: str) -> str:
     return _find(r"\b(variable|session|program) not found", lower) or named
 
 
-def limit(text: str) -> str:
-    """The setting whose limit is reached, if clients react to it; otherwise empty."""
-    return next((name for name, pattern in _LIMITS.items() if re.search(pattern, text)), "")
-
-
 def size_limit(text: str) -> str:
     """The setting whose limit a value exceeds, in a refusal inside a response; otherwise empty."""
     return _find(r"bytes, the limit (\w+_bytes_max) is \d+; hint: [^;]*$", text)
-
-
-def retry_after_ms(text: str) -> str:
-    """The time until a circuit closes; empty if it is not known."""
-    return _find(r"\bretry after (\d+) ms", text)
 
 
 def refusal_kind(text: str) -> str:
@@ -84,7 +53,7 @@ def refusal_kind(text: str) -> str:
 
 
 def exception_of_tool(text: str) -> tuple[str, str]:
-    """The type and the message of an exception in a streaming tool."""
+    """The type and the message of an exception in a recorded stream, or of one with a very long type."""
     kind, colon, message = text.partition(": ")
     return (kind, message) if colon and kind.replace(".", "_").isidentifier() else ("ToolError", text)
 
@@ -93,11 +62,6 @@ def ttl_limits_s(text: str) -> tuple[int, int] | None:
     """The shortest and the longest time to live of the cluster, in its stored refusal of another one."""
     match = re.match(r"the ttl is \d+ ms, it must be (\d+) to (\d+) ms", text)
     return None if match is None else (-(-int(match[1]) // 1000), int(match[2]) // 1000)
-
-
-def after_position(text: str) -> str:
-    """The position at which a watch has fallen behind; empty if it is not known."""
-    return _find(r"(\d+)\D*$", text)
 
 
 def too_large(text: str) -> tuple[str, str, bool] | None:

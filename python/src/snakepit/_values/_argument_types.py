@@ -18,7 +18,7 @@ from snakepit.errors import Invalid
 
 # The key in the metadata of a call is this text and the name of the argument.
 PREFIX: Final = "types:"
-# The same for the result of `dtypes_in`. Earlier workers would misread it under the other key.
+# The same for the result of `dtypes_in`.
 DTYPES_PREFIX: Final = "dtypes:"
 # Nodes add this key for callers that use HTTP or MCP.
 READS_JSON: Final = "snakepit_reads_json"

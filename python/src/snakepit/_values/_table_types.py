@@ -27,7 +27,6 @@ NAMES: Final = frozenset(
 # A stored response may exceed the limit for a value by 64 KiB, half of which is for the tool's output.
 BYTES_MAX: Final = 16 << 10
 _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
-_INFERRED_DTYPES: Final = ("int64", "float64", "bool", "str", "object")
 
 # The positions that lead to a table in nested maps and lists.
 Path = tuple[int, ...]
@@ -183,17 +182,6 @@ def restore(sent: Any, table: Description) -> tuple[Any, list[int | None]]:
         restored.columns = index(labels, table["columns"])
     restored.index = index(rows, table["rows"])
     return restored, changed
-
-
-def unlike_json(table: Description) -> list[int | None]:
-    """The positions of the pandas columns whose types can't be inferred from JSON. None means labels."""
-
-    def is_unlike(column: Description) -> bool:
-        return column.get("dtype") not in _INFERRED_DTYPES or column.get("kind") not in ("json", "number")
-
-    changed: list[int | None] = [n for n, column in enumerate(table.get("cells", ())) if is_unlike(column)]
-    levels = [level for axis in ("rows", "columns") if axis in table for level in table[axis]["levels"]]
-    return [*changed, None] if any(map(is_unlike, levels)) else changed
 
 
 def polars_dtypes(table: Any) -> list[str]:

@@ -37,7 +37,7 @@ _LIST: Final = "state-list"
 _VARIABLE_BYTES: Final = 2048
 # The other variables of the default limit are for large events.
 _KEYS_MAX: Final = 3000
-# A session that an earlier release has filled this far has no room for the list.
+# A stored session that is already this full has no room for the list.
 _FULL: Final = range(5990, 6001)
 _GROWTH_BYTES_MIN: Final = 64 << 10
 

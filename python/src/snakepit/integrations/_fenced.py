@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from snakepit._client._sender import AsyncSender, Sender
-from snakepit._running import PACING_SINCE, current
+from snakepit._running import current
 from snakepit._transport._methods import Method
 from snakepit._transport._targets import is_named
 from snakepit._transport._wording import HINT, split_hint
@@ -67,12 +67,7 @@ class _Transport:
         call = cast("Invocation | None", current.get())
         # A task that the job has left running in the background is not part of the attempt.
         job = None if call is None or call.has_finished else call.job
-        if (
-            call is None
-            or job is None
-            or job.node_version < PACING_SINCE
-            or not call.callbacks.has_all_sessions
-        ):
+        if call is None or job is None or not call.callbacks.has_all_sessions:
             return self._outside.unary(method, request, timeout_s=timeout_s)
         session = call.callbacks.async_session(call) if self._is_async else call.callbacks.session(call)
         method = replace(method, metadata=(*method.metadata, _ALL_SESSIONS))

@@ -1,7 +1,7 @@
 """The sessions that hold a namespace of LangGraph's store.
 
 Unlike a chat, a namespace can have many writers, and an erasure must remove only its own subject's items. So
-each has a share: `<id>` for unsealed items, `sealed:<id>` for the first subject, as in 0.5.0, and
+each has a share: `<id>` for unsealed items, `sealed:<id>` for the first subject, and
 `sealed:<id>+<hash>` for each further one.
 """
 

@@ -22,7 +22,6 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 
 from snakepit._client._scope import Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._transport import _status
 from snakepit._values import _content, _encoding
 from snakepit._values._variable import Variable
 from snakepit.errors import Conflict, Invalid, SessionNotFoundError, SnakepitError, Unavailable
@@ -202,7 +201,7 @@ def is_refusal(error: SnakepitError) -> bool:
 
 def is_too_large(error: SnakepitError) -> bool:
     """Whether a smaller request could succeed."""
-    return is_refusal(error) and _status.limit_of(error) in _LIMITS
+    return is_refusal(error) and error.limit in _LIMITS
 
 
 def is_abandoned(changed_at: datetime) -> bool:

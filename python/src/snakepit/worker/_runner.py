@@ -31,7 +31,7 @@ from snakepit.worker._execution._interface import interface_of
 from snakepit.worker._execution._request_scope import request_scope
 from snakepit.worker._execution._streams import Streams
 from snakepit.worker._host._constructor import Creations
-from snakepit.worker._jobs import _attempts, _hazards, _items, _table_arguments
+from snakepit.worker._jobs import _attempts, _former_records, _hazards, _items
 from snakepit.worker._runtime import _stray_errors
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._wire._outbox import Outbox
@@ -294,7 +294,9 @@ class Runner:
             if mismatch := self._host.find_mismatch(call, entry):
                 raise Invalid(mismatch)
             if invocation.job is not None and entry.readers:
-                arguments = _table_arguments.read(invocation, lambda: self._interface.arguments(call, entry))
+                arguments = _former_records.read_arguments(
+                    invocation, lambda: self._interface.arguments(call, entry)
+                )
             else:
                 arguments = self._interface.arguments(call, entry)
         except Invalid as error:

@@ -32,8 +32,7 @@ class Moment(NamedTuple):
     """Variables as they were at one moment, None for a missing one. Long lists are not complete."""
 
     variables: dict[str, pb.Variable | None]
-    # None from nodes that cannot run transactions.
-    state: pb.SessionState | None
+    state: pb.SessionState
 
 
 def get_many(
@@ -87,7 +86,7 @@ def read_together(
             response = yield scope.call(_methods.GET_VARIABLES, request, lambda response: response)
             found.update(response.variables)
             if not states and not response.unsent_variables:
-                return Moment(found, response.state if response.HasField("state") else None)
+                return Moment(found, response.state)
             states.update(dict.fromkeys(response.variables, response.state))
             if not response.unsent_variables:
                 break

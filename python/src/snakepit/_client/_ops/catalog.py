@@ -41,9 +41,7 @@ class ToolInfo:
 def list_tools() -> Steps[list[ToolInfo]]:
     """The tools of all pools, sorted by name."""
     call = Scope().pages(_methods.LIST_TOOLS, cluster.ListToolsRequest(), lambda page: list(page.tools))
-    # A node of an earlier release ignores the token, and sends all tools again.
-    tools = {tool.spec.name: _tool(tool) for tool in (yield from all_items(call))}
-    return [tools[name] for name in sorted(tools)]
+    return sorted(map(_tool, (yield from all_items(call))), key=lambda tool: tool.name)
 
 
 def _tool(tool: cluster.ListToolsResponse.Tool) -> ToolInfo:
@@ -52,7 +50,6 @@ def _tool(tool: cluster.ListToolsResponse.Tool) -> ToolInfo:
         name=spec.name,
         description=spec.description,
         input_schema=json.loads(spec.input_schema_json) if spec.input_schema_json else _names_only(spec),
-        # A worker of an earlier release does not say whether its tools use the session.
         session=_SESSION_USES.get(spec.session, "optional"),
         supports_streaming=spec.supports_streaming,
         metadata=dict(spec.metadata),
@@ -61,7 +58,7 @@ def _tool(tool: cluster.ListToolsResponse.Tool) -> ToolInfo:
 
 
 def _names_only(spec: pb.ToolSpec) -> dict[str, Any]:
-    """The schema of a tool for which the node has sent none."""
+    """The schema of a tool whose own is too large for a response."""
     return {
         "type": "object",
         "properties": {parameter.name: {} for parameter in spec.parameters},

@@ -15,8 +15,6 @@ from snakepit.errors import Conflict, SnakepitError, VariableNotFoundError
 
 # Transactions are given up after this running time in all attempts together.
 RUNNING_MAX_S: Final = 5.0
-# How often `last` begins, if the list changes while a node of an earlier release sends its parts.
-_READS_MAX: Final = 8
 
 
 class Attempts:
@@ -47,7 +45,6 @@ def commit(draft: Draft) -> Steps[None]:
         draft.is_sent = True
         try:
             if draft.has_jobs:
-                # Older nodes would ignore the jobs of a `Commit`, but they refuse this method.
                 yield draft.scope.call(_methods.COMMIT_JOBS, request, lambda _: None)
             else:
                 yield draft.scope.call(_methods.COMMIT, request, lambda response: response)
@@ -81,27 +78,18 @@ def extend(
     draft = Draft(scope)
     draft.extend(name, items, keep_last)
     changed = yield _change(draft, name, expected_length=expected_length)
-    if name in changed:
-        return int(changed[name].length)
-    # Nodes of earlier releases say nothing about a list that has not changed.
-    return (yield from lists.length(scope, name)) if expected_length is None else expected_length
+    return int(changed[name].length)
 
 
 def last(scope: Scope, name: str, count: int) -> Steps[list[Any]]:
     """The last items of a list, in their order."""
-    attempts = _READS_MAX
-    while count > 0:
-        try:
-            tail = yield from lists.tail(scope, name, count)
-        except VariableNotFoundError:
-            break
-        except Conflict:
-            attempts -= 1
-            if not attempts:
-                raise
-        else:
-            return lists.decode(tail.items)
-    return []
+    if count <= 0:
+        return []
+    try:
+        tail = yield from lists.tail(scope, name, count)
+    except VariableNotFoundError:
+        return []
+    return lists.decode(tail.items)
 
 
 def pop_last(scope: Scope, name: str) -> Call[list[Any]]:

@@ -12,7 +12,6 @@ from snakepit._client._scope import Call, Scope, Steps
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._transport import _methods
 from snakepit._values._change import Update, decode_update
-from snakepit.errors import SnakepitError, VariableNotFoundError
 
 
 class DraftsWatchState(JobsWatchState):
@@ -25,7 +24,6 @@ class DraftsWatchState(JobsWatchState):
         self, scope: Scope, names: tuple[str, ...], *, initial: bool, after: int | None, jobs: bool
     ) -> None:
         super().__init__(scope, names, initial=initial, after=after)
-        self._wants_jobs = jobs
         self._method = _methods.WATCH_WITH_JOBS if jobs else _methods.WATCH_VARIABLES
         # The latest update of each open draft, by its id.
         self._drafts: dict[str, Update] = {}
@@ -33,8 +31,7 @@ class DraftsWatchState(JobsWatchState):
     def call(self) -> Call[Any]:
         """See `WatchState.call`."""
         call = super().call()
-        # Nodes before 0.10.0 know only `list_changes`.
-        call.request.drafts = call.request.list_changes = True
+        call.request.drafts = True
         return call
 
     def stream_opened(self, index: int) -> Sequence[Update]:
@@ -68,7 +65,7 @@ class DraftsWatchState(JobsWatchState):
                 removed=step.removed,
                 dropped=step.dropped,
             )
-        return [it for it in self._hold(update) if self._wants_jobs or it.kind != "job"]
+        return self._hold(update)
 
     def _accept_draft(self, change: pb.VariableUpdate) -> Update:
         draft = change.draft
@@ -84,11 +81,3 @@ class DraftsWatchState(JobsWatchState):
         if part is not None:
             self._drafts[draft.id] = update
         return update
-
-    def delay_after(self, error: SnakepitError | None) -> float:
-        """See `WatchState.delay_after`."""
-        if isinstance(error, VariableNotFoundError) and self._method is _methods.WATCH_VARIABLES:
-            # A node before 0.10.0 accepts a missing variable only in a watch with jobs. It may exist by now.
-            self._method, self._initial = _methods.WATCH_WITH_JOBS, True
-            return 0.0
-        return super().delay_after(error)

@@ -5,16 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from datetime import datetime
-from fnmatch import fnmatchcase
 from typing import Final, Literal
 
 from snakepit._client._ops import jobs
 from snakepit._client._ops.jobs import OPEN, STATES, Address, JobStatus
-from snakepit._client._ops.log import filter_ms, is_user
+from snakepit._client._ops.log import filter_ms
 from snakepit._client._ops.retries import RetriedJobs, Retry
 from snakepit._client._scope import Call, Page, Scope, Steps, all_items
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._transport import _methods, _wording
+from snakepit._transport import _methods
 from snakepit.errors import Invalid, NotFound, SnakepitError, Unavailable, Unknown
 
 Action = Literal["retry", "cancel", "stop"]
@@ -70,24 +69,7 @@ def list_jobs(
         page_size=page_size,
         with_submit=arguments,
     )
-
-    def read(page: pb.ListJobsResponse) -> list[JobStatus]:
-        # Nodes before 0.9.0 ignore `user`, and still answer `filtered`.
-        found = (job for job in page.jobs if is_user(request.user, job.principal, job.first_principal))
-        return [jobs.listed(job) for job in found if page.filtered or _matches(request, job)]
-
-    return scope.pages(_methods.LIST_JOBS, request, read)
-
-
-def _matches(request: pb.ListJobsRequest, job: pb.Job) -> bool:
-    """Apply the filters that nodes of earlier releases ignore."""
-    time_ms = job.submitted_ms if job.state in OPEN else job.ended_ms
-    return (
-        fnmatchcase(job.name, request.name.replace("[", "[[]") or "*")
-        and request.reason.lower() in _wording.split_hint(job.reason)[0].lower()
-        and request.since_ms <= time_ms
-        and (not request.until_ms or time_ms < request.until_ms)
-    )
+    return scope.pages(_methods.LIST_JOBS, request, lambda page: [jobs.listed(job) for job in page.jobs])
 
 
 def retry_all(scope: Scope, filters: Filters, retry: Retry, *, dry_run: bool) -> Steps[RetriedJobs]:

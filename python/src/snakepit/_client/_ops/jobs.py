@@ -41,8 +41,6 @@ _WAIT_S: Final = 0.6 * _attempts.ATTEMPT_TIMEOUT_S
 # The pause between requests if the node does not let them wait.
 _POLL_S: Final = 0.25
 _NAME_BYTES_MAX: Final = 256
-# The first `cluster_version` in which a question can exclude its submitter.
-_EXCLUSION_SINCE: Final = 14
 # About a century. Later deadlines have no `datetime`.
 _QUESTION_MS_MAX: Final = 36_500 * 86_400_000
 
@@ -100,7 +98,7 @@ class JobStatus:
         return self.state not in OPEN
 
 
-# The pickles of earlier releases lack the last fields.
+# Stored pickles may lack the last fields.
 JobStatus.__setstate__ = _set_state  # type: ignore[attr-defined]
 
 
@@ -309,22 +307,12 @@ def ask(
     for glob in globs or [""]:
         _check_name("by", glob)
     if exclude_submitter:
-        if _cluster_version() < _EXCLUSION_SINCE:
-            body.refuse(
-                f"exclude_submitter needs version {_EXCLUSION_SINCE} of the state machine",
-                "upgrade all nodes to 0.7.0 or later, and retry the job",
-            )
-        # This is how the protocol spells the option. Older nodes reject it, whereas they'd ignore a field.
+        # This is how the protocol and stored questions spell the option.
         globs.append("")
     answer: Answer = yield body.ask(
         scope, value, globs, min(_timeout_ms(timeout_s), _QUESTION_MS_MAX), default
     )
     return answer
-
-
-def _cluster_version() -> int:
-    call = current.get()
-    return 0 if call is None or call.job is None else call.job.cluster_version
 
 
 def _check_name(label: str, text: object) -> None:

@@ -12,14 +12,14 @@ from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._transport import _methods
 from snakepit._values import _encoding
-from snakepit.errors import Conflict, Refused, VariableNotFoundError
+from snakepit.errors import Refused, VariableNotFoundError
 
 _ITEMS_MAX: Final = 2**63
 
 
 @dataclass(frozen=True, slots=True)
 class Tail:
-    """The last items of one version of a list, in their order. Nodes of earlier releases send no `id`."""
+    """The last items of one version of a list, in their order. A step's uncommitted list has no `id`."""
 
     id: str
     version: int
@@ -53,7 +53,7 @@ def last_of(scope: Scope, variable: pb.Variable, count: int) -> Steps[list[AnyMe
     """The last items of a list that a node has left out, as they were in that version."""
     request = _request(scope, variable.id, count)
     request.at_position = variable.unsent_position
-    return (yield from _read_on(scope, variable.name, request, variable.version, []))
+    return (yield from _read_on(scope, variable.name, request, []))
 
 
 def tail(scope: Scope, name: str, count: int) -> Steps[Tail]:
@@ -64,9 +64,9 @@ def tail(scope: Scope, name: str, count: int) -> Steps[Tail]:
     newest = first.items[:]
     if len(newest) >= count:
         return Tail(first.variable_id, first.version, newest[:count][::-1])
-    request = _request(scope, first.variable_id or name, count)
+    request = _request(scope, first.variable_id, count)
     request.page_token = first.next_page_token
-    items = yield from _read_on(scope, name, request, first.version, newest)
+    items = yield from _read_on(scope, name, request, newest)
     return Tail(first.variable_id, first.version, items)
 
 
@@ -88,32 +88,15 @@ def _request(scope: Scope, identifier: str, count: int) -> sessions.ReadListRequ
 
 
 def _read_on(
-    scope: Scope, name: str, request: sessions.ReadListRequest, version: int, newest: list[AnyMessage]
+    scope: Scope, name: str, request: sessions.ReadListRequest, newest: list[AnyMessage]
 ) -> Steps[list[AnyMessage]]:
-    """Add older items to the `newest` until there are `request.limit`. Returns all in their order.
-
-    Nodes of earlier releases know neither positions nor tokens, and read the list as it is now. So each
-    request also says where it begins, and the version of each part is checked.
-    """
+    """Add older items to the `newest` until there are `request.limit`. Returns all in their order."""
     count = request.limit
     while len(newest) < count:
         request.limit = count - len(newest)
-        setattr(request, "from", len(newest))
-        try:
-            part: sessions.ReadListResponse = yield scope.call(_methods.READ_LIST, request, lambda part: part)
-        except VariableNotFoundError:
-            raise _changed(name) from None
-        if part.version != version:
-            raise _changed(name)
+        part: sessions.ReadListResponse = yield scope.call(_methods.READ_LIST, request, lambda part: part)
         if not part.items and part.next_page_token in ("", request.page_token):
             raise Refused(f"a node sent only {len(newest)} of {count} items of the list {name}")
         newest.extend(part.items)
         request.page_token = part.next_page_token
     return newest[:count][::-1]
-
-
-def _changed(name: str) -> Conflict:
-    return Conflict(
-        f"the list {name} has changed while it was read in parts",
-        hint="read it again; if a node runs an earlier release, upgrade it",
-    )

@@ -8,7 +8,6 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
@@ -132,8 +131,6 @@ class LogState:
         self._next = max(1, query.start)
         self._previous_hash = query.previous_hash
         self._count = 0
-        # Whether a node before 0.9.0 has counted other users' events, so that its stream may end too early.
-        self._has_lost_limit = False
         self._position = 0
         self._attempt = 0
         self._failing_since: float | None = None
@@ -148,7 +145,7 @@ class LogState:
     @property
     def ends(self) -> bool:
         """Whether the end of the stream is the end of the iteration."""
-        return not (self._query.follow or self._has_lost_limit) or self._is_full
+        return not self._query.follow or self._is_full
 
     @property
     def _is_full(self) -> bool:
@@ -157,7 +154,6 @@ class LogState:
     def call(self) -> Call[cluster.StoredEvent]:
         """The request that continues the reading."""
         query = self._query
-        self._has_lost_limit = False
         request = cluster.ReadEventsRequest(
             from_position=self._next,
             to_position=query.end,
@@ -213,7 +209,7 @@ class LogState:
         """Events are always complete; see `WatchState`."""
 
     def accept(self, message: cluster.StoredEvent) -> LogEvent | None:
-        """The event to pass on; None if it was passed on before, or belongs to another user."""
+        """The event to pass on; None if it was passed on before."""
         self._attempt = 0
         self._failing_since = None
         if not message.event:
@@ -224,9 +220,6 @@ class LogState:
             return None
         self._next = message.position + 1
         self._previous_hash = message.hash
-        if self._query.filters.get("user") and not _has_user(message, self._query.filters):
-            self._has_lost_limit = self._query.limit > 0
-            return None
         self._position = message.position
         self._count += 1
         return decode_event(message)
@@ -246,25 +239,6 @@ class LogState:
             raise error or Unavailable("the nodes keep closing the stream")
         self._attempt += 1
         return 0.0 if self._attempt == 1 else _attempts.backoff_s(self._attempt, 1)
-
-
-def is_user(user: str, *principals: str) -> bool:
-    """Whether one of the principals is `user` or `user/…`. An empty `user` matches all."""
-    return not user or any(f"{name}/".startswith(f"{user}/") for name in principals)
-
-
-def _has_user(stored: cluster.StoredEvent, filters: Mapping[str, Any]) -> bool:
-    """Apply the filter `user`, which nodes before 0.9.0 ignore. In a batch, one call must match all."""
-    event = events.Event.FromString(stored.event)
-    if not event.HasField("calls_recorded"):
-        return is_user(filters["user"], event.principal.name)
-    return any(
-        is_user(filters["user"], call.principal)
-        and fnmatchcase(call.principal, filters["principal"].replace("[", "[[]") or "*")
-        and all(filters[name] in ("", getattr(call, name)) for name in ("tool", "worker", "code", "call_id"))
-        and filters["request_id"] in ("", call.request_id, event.cause.request_id)
-        for call in event.calls_recorded.calls
-    )
 
 
 def filter_ms(moment: datetime | None) -> int:

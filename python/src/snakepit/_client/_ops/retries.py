@@ -44,9 +44,6 @@ class Retry:
             if self.skip_risky:
                 raise
             return []
-        if self.skip_risky and not plan.risks_checked:
-            hint = "connect to a node of release 0.8.0 or later"
-            raise Refused("this node can't check a retry for risks", hint=hint)
         return [risk.message for risk in plan.risks]
 
     def send(self, job: Address, position: int = 0) -> Call[bool]:

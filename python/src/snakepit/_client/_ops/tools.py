@@ -245,10 +245,7 @@ def job_key(arguments: Mapping[str, Any]) -> str:
 
 
 def resuming(method: Method[Q, A]) -> Method[Q, A]:
-    """The method that waits for the job of an earlier call with the same request id, and starts nothing.
-
-    Nodes of 0.3.0 treat it as an ordinary call, so it is only safe for durable tools.
-    """
+    """The method that waits for the job of an earlier call with the same request id, and starts nothing."""
     return replace(method, repeatable=True, metadata=(*method.metadata, (_methods.REPEAT, "job")))
 
 

@@ -27,13 +27,11 @@ from snakepit._transport import _methods
 from snakepit._values import _codec
 from snakepit._values._change import Version, decode_version
 from snakepit._values._variable import Registered, Variable, decode_variable
-from snakepit.errors import Conflict, Invalid, Refused, SnakepitError, VariableNotFoundError
+from snakepit.errors import Conflict, Invalid, VariableNotFoundError
 
 # Variables per page of a list.
 PAGE: Final = 1000
 NO_DEFAULT: Final[Any] = object()
-# How nodes refuse a request that not all of them know.
-_NOT_SUPPORTED: Final = (SnakepitError, Refused)
 
 # The upper bound of the backoff after the first conflict, and after many.
 _BACKOFF_FIRST_S: Final = 0.004
@@ -111,14 +109,7 @@ def put(scope: Scope, name: str, value: Any) -> Steps[int]:
     try:
         version: int = yield set_value(scope, name, value)
     except VariableNotFoundError:
-        try:
-            version = yield _set_or_create(scope, name, value)
-        except SnakepitError as error:
-            if type(error) not in _NOT_SUPPORTED:
-                raise
-            # Some nodes run an earlier release, which has only variables with a fixed type.
-            registered: Registered = yield register(scope, name, value)
-            return registered.version
+        version = yield _set_or_create(scope, name, value)
     return version
 
 

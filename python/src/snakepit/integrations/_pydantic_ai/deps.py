@@ -54,7 +54,7 @@ class Change(TypedDict):
     # Other code may hold the same list or map, so a replay must not replace it.
     in_place: bool
     value: NotRequired[Any]
-    # In place of a value that needs `standard_types`, which workers before 0.7.0 lack.
+    # In place of a value that needs `standard_types`.
     snapshot: NotRequired[str]
     # If the value can't be stored: whether it holds data, unlike a client that a tool opens on demand.
     is_data: NotRequired[bool]
@@ -111,7 +111,7 @@ class Tracker:
         return sorted({_label(path[:-1] if old is _NOTHING else path) for old, _, path in differences})
 
     def follows(self, part: str | list[Any]) -> bool:
-        """Whether `deps` had a part with this label in the last scan. 0.6.0 stored paths instead."""
+        """Whether `deps` had a part with this label in the last scan. Some journals have paths instead."""
         nodes = [self._last] if self.has_state else []
         for digest in (part if isinstance(part, str) else _label(part)).split():
             members = (member for node in nodes for member in (node.members or {}).items())

@@ -50,7 +50,7 @@ def _adapt(kind: Any) -> None:
 
     async def wrap(toolset: Any, ctx: ai.RunContext[Any]) -> Any:
         own = await for_run(toolset, ctx)
-        # Earlier releases could use a toolset that was connected already, and had cached its tools.
+        # Journals without this branch may have used a connected toolset, which had cached its tools.
         if (body := workflow_body.get()) is None or not body.changed(f"{OWN_BRANCH}MCP steps"):
             return own
         return _Server(effects.with_own_session(own))

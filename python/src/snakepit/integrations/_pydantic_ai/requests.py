@@ -25,7 +25,7 @@ Send = Callable[[], Awaitable[Any]]
 
 _MODEL_ERRORS: Final = (ai.ModelAPIError, ai.FallbackExceptionGroup)
 # The attribute of an error that a step has left to the agent: whether to wait for that model later.
-# Steps of earlier releases have used up their retries instead.
+# Stored failures without it have used up their retries instead.
 _IS_TRANSIENT: Final = "snakepit_is_transient"
 # A hook may never give up.
 _DEFERRALS_MAX: Final = 32

@@ -160,7 +160,12 @@ class SnakepitSteps(AbstractCapability[Any]):
     ) -> Any:
         """Run an output function and the output validators as a step."""
         has_code = output_context.has_function or has_output_validators(ctx)
-        if not _is_durable_job() or ctx.partial_output or not has_code or self._run(ctx).is_from_0_5:
+        if (
+            not _is_durable_job()
+            or ctx.partial_output
+            or not has_code
+            or self._run(ctx).has_unrecorded_output
+        ):
             return await handler(output)
         return await self._run(ctx).process_output(ctx, lambda: handler(output))
 
@@ -226,9 +231,9 @@ class _Run:
         self._looking_up: set[object] = set()
         # The calls of the latest response whose decisions are recorded.
         self.decided: set[str] = set()
-        # Whether 0.5.0 stored the latest response. Its output code was no step, and making it one now would
-        # change the keys of the steps that it calls.
-        self.is_from_0_5 = False
+        # Whether the latest response was stored without effects. Its output code was no step then, and making
+        # it one now would change the keys of the steps that it calls.
+        self.has_unrecorded_output = False
         # Whether the latest response comes from the model, and not from an earlier attempt.
         self.is_response_live = False
 
@@ -259,7 +264,7 @@ class _Run:
         calls = [call.tool_call_id for call in previous.tool_calls] if previous and ctx.run_step > 1 else []
         position = [ctx.agent and ctx.agent.name, ctx.prompt, ctx.run_step, calls]
         [stored] = await results.resolve(await step(request, name="model", each_call=True)(position))
-        self.is_from_0_5 = "effects" not in stored
+        self.has_unrecorded_output = "effects" not in stored
         if not self.is_response_live:
             self._ledger.replay(ctx, "model", stored.get("effects", {}))
         [response] = messages.load([stored])
@@ -278,12 +283,13 @@ class _Run:
             await self._wait_for_replays(call)
             with self._ledger.record(ctx, name) as effects:
                 outcome, value = await call.run()
-            return await results.fit(_entry(outcome, results.for_model(value), effects), name)
+            return await results.fit([outcome, results.for_model(value), effects], name)
 
         async with self._lookup(call):
             stored = await step(execute, name=name, each_call=True)(call_id)
             outcome, value, *rest = await results.resolve(stored)
             if not call.has_run:
+                # Some stored results are pairs, without effects.
                 effects = rest[0] if rest else Effects()
                 self._ledger.replay(ctx, name, effects)
                 if outcome == "returned" and "usage" not in effects:
@@ -302,7 +308,7 @@ class _Run:
             value = results.exact_copy(value)
             if value is results.UNSTORABLE:
                 raise _UnstorableError
-            return await results.fit(_entry(outcome, value, effects), "output")
+            return await results.fit([outcome, value, effects], "output")
 
         response = _last_response(ctx)
         position = [response and response.timestamp, response and response.text, ctx.tool_call_id]
@@ -367,12 +373,6 @@ class _Call:
 
 class _UnstorableError(Exception):
     """Leaves a step without storing it."""
-
-
-def _entry(outcome: str, value: Any, effects: Effects) -> list[Any]:
-    """Workers of 0.5.0 read only pairs, so they get one exactly if they would replay it correctly."""
-    is_simple = not effects and outcome in ("returned", "retry", "failed")
-    return [outcome, value] if is_simple else [outcome, value, effects]
 
 
 def _last_response(ctx: ai.RunContext[Any]) -> ai.ModelResponse | None:

@@ -190,8 +190,7 @@ async def _run_code(
         finally:
             changed[:] = deps.changed_parts()
             if changed:
-                # Workers of 0.6.0 know only paths. The empty one makes them block too.
-                extras[_CHANGED] = [[], *changed]
+                extras[_CHANGED] = list(changed)
         return [*outcome, extras] if extras else [*outcome]
 
     stored: dict[str, Any] = {}
@@ -205,6 +204,7 @@ async def _run_code(
         telemetry.report_step(has_run=has_run)
         # A cancelled step hands back nothing. A deploy that removes these parts of deps unblocks the job.
         parts = stored.get(_CHANGED, changed)
+        # Stored steps may have paths, alone or before their labels.
         labels = [part for part in parts if isinstance(part, str)]
         if any(map(deps.follows, labels or parts)):
             hint = "remove that state from deps, and return it or keep it in the session"

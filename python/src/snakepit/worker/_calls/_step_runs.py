@@ -17,7 +17,7 @@ from snakepit._client._draft import Operation
 from snakepit._client._transaction import AsyncTransaction, Transaction
 from snakepit._proto.snakepit_bridge_pb2 import ToolError, WorkflowSuspension
 from snakepit._proto.worker_v1_pb2 import JobAttempt
-from snakepit._running import WORKFLOWS_SINCE, current
+from snakepit._running import current
 from snakepit._tools import _scopes
 from snakepit._transport._methods import A, Method, Q
 from snakepit.errors import Refused, SnakepitError
@@ -76,9 +76,9 @@ class StepRuns:
     """The state that the steps of an attempt share, across threads and tasks."""
 
     def __init__(self, job: JobAttempt | None = None, received: float = 0.0) -> None:
-        self._job = job or JobAttempt()
+        self._job = job
         self._received = received
-        self.stored = StoredSteps(self._job, received)
+        self.stored = StoredSteps(job or JobAttempt(), received)
         self.running: set[StepRun] = set()
         self.trail = Trail()
         self._keys: set[bytes] = set()
@@ -204,7 +204,7 @@ class StepRuns:
     @contextlib.contextmanager
     def postponing(self, method: Method[Q, A]) -> Iterator[Method[Q, A]]:
         """Suspend the job if a request of the yielded method needs archived events that can't be read."""
-        if self._job.cluster_version < WORKFLOWS_SINCE:
+        if self._job is None:
             yield method
             return
         try:

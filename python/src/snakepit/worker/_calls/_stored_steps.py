@@ -15,7 +15,7 @@ from typing import Any
 from snakepit._client._scope import CLUSTER_SCOPE, Steps
 from snakepit._proto.session_v1_pb2 import GetStepRequest, PutStepRequest, StepResult
 from snakepit._proto.worker_v1_pb2 import JobAttempt
-from snakepit._running import PACING_SINCE, current
+from snakepit._running import current
 from snakepit._transport import _methods
 
 FRESH_S = 0.01
@@ -25,8 +25,8 @@ class StoredSteps:
     """What one run knows about its job's steps. Safe to share between threads."""
 
     def __init__(self, job: JobAttempt, received: float) -> None:
-        # An old cluster must refuse a step before it runs.
-        self.is_counted = job.HasField("stored_steps") and job.cluster_version >= PACING_SINCE
+        # Nodes send no count if the previous run of this attempt may still store a step.
+        self.is_counted = job.HasField("stored_steps")
         self._earlier_count = job.stored_steps
         self._earlier_keys: set[bytes] = set()
         # Includes the keys of failed and cancelled requests, which may still commit.

@@ -35,7 +35,7 @@ class Trail:
     agent_warning: str = ""
     # The warnings about lost data, as an ordered set. A workflow also has those of its earlier attempts.
     losses: dict[str, None] = field(default_factory=dict)
-    # In a workflow: the parts of the tables in its arguments that earlier releases read differently.
+    # In a workflow: the parts of the tables in its arguments that their library would misread.
     corrected_tables: str = ""
     # In a sealed job: the first tool that any attempt has submitted or called outside its subject.
     outside_tool: str = ""

@@ -25,7 +25,6 @@ from snakepit._proto.snakepit_bridge_pb2 import (
     VariableWait,
 )
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
-from snakepit._running import WAITS_SINCE
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _methods
 from snakepit._values import _encoding
@@ -49,10 +48,6 @@ def wait_for(
     call: Attempt, scope: Scope, name: str, by: str, *, timeout_ms: int, default: object
 ) -> Steps[Any]:
     """Return the answer or the default, or raise `Suspended`."""
-    job = call.call.job
-    if job.cluster_version < WAITS_SINCE:
-        message = f"wait_for needs version {WAITS_SINCE} of the state machine"
-        raise mark_final(Refused(message, hint="upgrade all nodes, and remove raft.machine_version_max"))
     if scope.id != call.call.session_id:
         raise mark_final(Invalid("a job can wait only for the variables of its own session"))
     if call.steps.is_chat_turn:

@@ -19,7 +19,7 @@ from snakepit.worker._check._renamed_fields import defaulted_fields
 from snakepit.worker._execution._instances import Instances
 from snakepit.worker._execution._interface import _decode
 from snakepit.worker._execution._request_scope import request_scope
-from snakepit.worker._jobs import _table_arguments
+from snakepit.worker._jobs import _former_records
 from snakepit.worker._runner import Runner
 from snakepit.worker._runtime._settings import MESSAGE_BYTES_MAX
 from snakepit.worker._runtime._tool_loop import ToolLoop
@@ -166,7 +166,7 @@ class Checker(Runner):
             problem = self._find_rejected_argument(invocation) or _describe_parameters(verdict.value)
         if verdict.state == "blocked":
             reason = problem or verdict.reason.replace(NOT_DETERMINISTIC, _SAME_RELEASE_HINT)
-            return JobVerdict(effect="block", reason=_table_arguments.explain_block(invocation, reason))
+            return JobVerdict(effect="block", reason=_former_records.explain_block(invocation, reason))
         if verdict.state == "raised":
             reason = problem or f"the workflow raises {type(verdict.value).__name__}"
             return JobVerdict(effect="fail", reason=reason)

@@ -33,8 +33,6 @@ HEARTBEAT_INTERVAL_DEFAULT_MS: Final = 1000
 WELCOME_TIMEOUT_S: Final = 10.0
 GOODBYE_TIMEOUT_S: Final = 1.0
 _CLOSE_TIMEOUT_S: Final = 1.0
-# The first revision of a node that answers `Draining`, and knows secondary streams.
-EXTERNAL_SINCE: Final = 1
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 # Codes after which another attempt would get the same answer.
 _PERMANENT_CODES: Final = frozenset(
@@ -222,13 +220,10 @@ class Connection:
                     await dispatcher.is_heartbeat_due.wait()
 
 
-def begin_drain(welcome: Welcome, dispatcher: Dispatcher) -> None:
+def begin_drain(dispatcher: Dispatcher) -> None:
     """Ask the node for no more work. The drain begins with its answer, after all calls in transit."""
     dispatcher.suspend_workflows()
-    if welcome.revision >= EXTERNAL_SINCE:
-        dispatcher.outbox.send(FromWorker(draining=Draining()))
-    else:
-        dispatcher.drain()
+    dispatcher.outbox.send(FromWorker(draining=Draining()))
 
 
 def _rss_bytes() -> int:

@@ -15,8 +15,8 @@ def begin(invocation: Invocation) -> Transaction | AsyncTransaction:
     """Begin the transaction of a call. Raises Refused if its node would not write the changes."""
     if invocation.call.session_id and not invocation.call.atomic:
         raise Refused(
-            f"the tool {invocation.call.tool} did not run, because this cluster cannot run atomic tools yet",
-            hint="upgrade all nodes",
+            f"the tool {invocation.call.tool} did not run, because its node would not commit its changes",
+            hint="call or submit it",
         )
     transaction: Transaction | AsyncTransaction
     if invocation.entry.session_type is AsyncTransaction:
@@ -28,7 +28,6 @@ def begin(invocation: Invocation) -> Transaction | AsyncTransaction:
         session = invocation.callbacks.session(invocation)
         transaction = Transaction._of(session._sender, Draft(session._scope, None, invocation.sent))
     invocation.draft = transaction.draft
-    invocation.draft.may_submit = invocation.call.may_submit
     if invocation.job is not None:
         invocation.steps.observe(transaction)
     return transaction

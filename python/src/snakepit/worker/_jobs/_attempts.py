@@ -8,7 +8,7 @@ from datetime import timedelta
 
 from snakepit._proto.snakepit_bridge_pb2 import ToolError, WorkflowSuspension
 from snakepit._proto.worker_v1_pb2 import Result
-from snakepit._running import PACING_SINCE, warn_once
+from snakepit._running import warn_once
 from snakepit._tools._durable import RetryLater
 from snakepit._values._durations import to_ms
 from snakepit.errors import CircuitOpen, Invalid, Refused
@@ -36,13 +36,13 @@ class Unfinished(BaseException):
 def require_job(invocation: Invocation) -> None:
     """Raise Refused if a durable tool would run without the guarantees that its author relies on."""
     call = invocation.call
-    if invocation.entry.has_rate and call.job.node_version < PACING_SINCE:
-        raise Refused(
-            f"the tool {call.tool} did not run, because this run would not count towards its rate limit",
-            hint="submit it, after upgrading all nodes of the cluster",
-        )
     if call.HasField("job"):
         return
+    if invocation.entry.has_rate:
+        raise Refused(
+            f"the tool {call.tool} did not run, because this run would not count towards its rate limit",
+            hint="submit it",
+        )
     if call.stream and not invocation.entry.is_serial:
         warn_once(
             f"the stream of the durable tool {call.tool} is no job, so it has no retries or stored steps, "
@@ -53,7 +53,7 @@ def require_job(invocation: Invocation) -> None:
         raise Refused(f"the serial tool {call.tool} cannot be a stream", hint="call or submit it")
     raise Refused(
         f"the durable tool {call.tool} did not run, because its node has not made the call a job",
-        hint="call it again" if call.may_submit else "upgrade all nodes of the cluster",
+        hint="call it again",
     )
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from google.protobuf.any_pb2 import Any as WireAny
 
-from snakepit._proto.worker_v1_pb2 import Progress, Result
+from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._running import StopRequest
 from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import read_until
@@ -18,11 +18,9 @@ from snakepit.errors import Invalid
 from snakepit.worker._calls import _failure_log
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._calls._outcome import DEADLINE
-from snakepit.worker._wire._item_queue import Item, fill_progress
+from snakepit.worker._wire._item_queue import Item
 from snakepit.worker._wire._outbox import Outbox
 
-# Nodes show no larger item as progress.
-PROGRESS_BYTES_MAX: Final = 64 << 10
 # The key of the number of items in the metadata of a result.
 ITEM_COUNT: Final = "items"
 # Marks a result that only repeats a large last item. The node omits it if it is too large to store.
@@ -94,7 +92,6 @@ class Items:
         self._encode = encode
         self._last: Item | None = None
         self._is_congested = False
-        self._sends_all = invocation.call.job.wants_items
         entry = invocation.entry
         # Whether strings need no check and no conversion. Models yield thousands of them.
         self._takes_text = entry.results is not None and entry.results.sends_text_as_is
@@ -104,17 +101,14 @@ class Items:
 
     def run(self, items: Iterator[Any]) -> Any:
         """Take all items. The caller closes the generator."""
-        try:
-            while not self._must_stop(items):
-                try:
-                    item = next(items)
-                except StopIteration as end:
-                    return self._result() if end.value is None else end.value
-                self._show(item)
-                while self._is_congested and self._must_wait(items):
-                    time.sleep(_CONGESTION_PAUSE_S)
-        finally:
-            self._outbox.end_progress(self._invocation.sequence)
+        while not self._must_stop(items):
+            try:
+                item = next(items)
+            except StopIteration as end:
+                return self._result() if end.value is None else end.value
+            self._show(item)
+            while self._is_congested and self._must_wait(items):
+                time.sleep(_CONGESTION_PAUSE_S)
         return None
 
     async def run_async(self, items: AsyncIterator[Any]) -> Any:
@@ -147,7 +141,6 @@ class Items:
         finally:
             if watchdog is not None:
                 watchdog.cancel()
-            self._outbox.end_progress(self._invocation.sequence)
         return self._result()
 
     async def _expire_when_idle(self, silence: asyncio.Timeout, timeout_s: float) -> None:
@@ -203,19 +196,14 @@ class Items:
         else:
             self._texts = None
         invocation.item_count += 1
-        # Older nodes get a sample of the items, without numbers.
-        number = invocation.item_count if self._sends_all else 0
-        self._last = invocation.sequence, number, type_url, value, payload
+        self._last = invocation.sequence, invocation.item_count, type_url, value, payload
         size = len(value) + len(payload) if payload else len(value)
-        if self._sends_all:
-            self._is_congested = self._outbox.send_item(self._last, size)
-        elif size <= PROGRESS_BYTES_MAX:
-            self._outbox.show_progress(fill_progress(Progress(), self._last))
+        self._is_congested = self._outbox.send_item(self._last, size)
 
 
 def add_item_count(result: Result, invocation: Invocation) -> None:
     """Say in the result of a job how many items it has had, so that their readers notice missing ones."""
     entry = invocation.entry
     may_yield = entry.results is not None and entry.results.is_stream
-    if invocation.call.job.wants_items and (may_yield or invocation.item_count):
+    if invocation.job is not None and (may_yield or invocation.item_count):
         result.metadata[ITEM_COUNT] = str(invocation.item_count)

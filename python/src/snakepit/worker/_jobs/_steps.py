@@ -27,7 +27,7 @@ from snakepit._values._known_secrets import is_secret
 from snakepit.errors import Exhausted, Invalid, Refused
 from snakepit.worker._calls._step_runs import StepRuns
 from snakepit.worker._calls._step_writes import StoredWrites
-from snakepit.worker._jobs import _collector, _hazards
+from snakepit.worker._jobs import _collector, _former_records, _hazards
 from snakepit.worker._jobs._step_shield import survive_siblings
 from snakepit.worker._jobs._step_values import ASYNC_STREAM, STREAM, StepValues, pack
 
@@ -228,7 +228,7 @@ class _Call:
         self._runs = StepRuns() if self._job is None else self._job.steps
         self._run = self._runs.begin(self._digest, each_call=bool(step.each_call), name=step.name)
         self._cuts = self._count_cuts()
-        # A result with operations has its own keys, where older workers can't replay it without them.
+        # A result with operations is stored under keys of its own, so that it is never replayed without them.
         self._writes_key = _next_key(self._run.key)
         # The stored operations that the replay has yet to apply.
         self._batches: Iterator[list[Operation]] = iter(())
@@ -313,7 +313,7 @@ class _Call:
             for key in self._run.former_keys:
                 stored = stored or (yield from self._find_key(key, is_async=is_async))
         if stored is None and self._step.each_call is None and self._runs.stored.has_earlier_steps:
-            for key in self._values.earlier_digests(self._positional, self._named) - {self._digest}:
+            for key in _former_records.digests(self._values, self._positional, self._named) - {self._digest}:
                 stored = stored or (yield from self._runs.stored.get(key))
         if stored is not None:
             self._note_finished(is_replayed=True)

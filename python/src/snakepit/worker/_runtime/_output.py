@@ -35,7 +35,7 @@ _UNFINISHED_KEY: Final = re.compile(r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----[\w
 # The node reads the level of a log line from its first word.
 _LEVELS: Final[dict[Stream, str]] = {"stdout": "INFO", "stderr": "WARNING"}
 SEALED_PREFIX: Final = "sealed:"
-# `snakepit worker logs` shows the output of calls only after this line; see node/pool/src/process/output.rs.
+# Nodes of 0.10.0 show the output of calls in `snakepit worker logs` only after this line.
 _OMITS_SEALED: Final = "DEBUG snakepit.worker: output of sealed sessions is not logged\n"
 
 

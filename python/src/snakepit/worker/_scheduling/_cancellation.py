@@ -7,7 +7,6 @@ import time
 from typing import Final
 
 from snakepit._proto.worker_v1_pb2 import Cancel, Chunk, FromWorker, Results
-from snakepit._transport import _wording
 from snakepit.worker._calls import _failure_log
 from snakepit.worker._calls._invocation import (
     Invocation,
@@ -39,7 +38,7 @@ class Cancellation:
             if cancel.unless_begun:
                 self._table.stop_unstarted(sequence, CANCELLED, reason)
             else:
-                self.stop(sequence, CANCELLED, reason, cancel.is_timeout or _wording.is_deadline(reason))
+                self.stop(sequence, CANCELLED, reason, cancel.is_timeout)
         for sequence in cancel.sequences if cancel.is_stop else cancel.stopped_workflows:
             invocation = self._table.unanswered.get(sequence)
             if invocation is not None and invocation.stop_request is not None:

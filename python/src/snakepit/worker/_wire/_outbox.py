@@ -13,12 +13,11 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextvars import Context
 from typing import Final
 
-from snakepit._proto.worker_v1_pb2 import Chunk, FromWorker, Progress, Result, Results
+from snakepit._proto.worker_v1_pb2 import Chunk, FromWorker, Result, Results
 from snakepit.worker._wire._item_queue import Item, ItemQueue, fill_progress
 
 BATCH_MAX: Final = 64
 BATCH_BYTES_MAX: Final = 1024 * 1024
-_PROGRESS_INTERVAL_S: Final = 0.1
 # The longest time that an item of a job waits for others.
 _FLUSH_INTERVAL_S: Final = 0.004
 # The longest time that a step's tokens wait to be merged with its next ones.
@@ -56,10 +55,6 @@ class Outbox:
         # By call, the number of written chunks for which the node has not given a new credit.
         self._unacknowledged: dict[int, int] = {}
         self._discarded: set[int] = set()
-        # The newest unsent item of each job, and the jobs whose items the writer sends next.
-        self._progress: dict[int, Progress] = {}
-        self._due_progress: deque[int] = deque()
-        self._is_progress_planned = False
         self._items = ItemQueue()
         # Whether the writer should take the queued items now.
         self._are_items_due = False
@@ -141,28 +136,6 @@ class Outbox:
         for _ in range(len(self._draft_flushes)):
             self._draft_flushes.popleft()()
 
-    def show_progress(self, progress: Progress) -> None:
-        """Send an item of a job soon, unless a newer one replaces it. Can be called from any thread."""
-        self._progress[progress.sequence] = progress
-        if not self._is_progress_planned:
-            self._is_progress_planned = True
-            with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(self._plan_progress, context=self._context)
-
-    def end_progress(self, sequence: int) -> None:
-        """Drop the unsent progress of a job whose result follows. Can be called from any thread."""
-        self._progress.pop(sequence, None)
-
-    def _plan_progress(self) -> None:
-        # Items that arrive during this pause replace each other.
-        self._loop.call_later(_PROGRESS_INTERVAL_S, self._release_progress)
-
-    def _release_progress(self) -> None:
-        self._is_progress_planned = False
-        self._due_progress = deque(self._progress.copy())
-        if self._due_progress:
-            self._has_work.set()
-
     def send(self, message: FromWorker) -> None:
         """Send a message before all waiting results. Call it from the loop."""
         self._control.append(message)
@@ -228,9 +201,6 @@ class Outbox:
                     await self._write_items(write)
                 if self._ready:
                     await self._write_batch(write)
-            elif self._due_progress:
-                if (progress := self._progress.pop(self._due_progress.popleft(), None)) is not None:
-                    await write(FromWorker(results=Results(progress=[progress])))
             elif (message := self._next_extra()) is not None:
                 await write(message)
             elif self._last is not None:

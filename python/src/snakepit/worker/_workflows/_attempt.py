@@ -8,12 +8,12 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, Final, NamedTuple
 
 from snakepit._proto.session_v1_pb2 import Submit
-from snakepit._running import WORKFLOWS_SINCE, warn_once, workflow_body
+from snakepit._running import warn_once, workflow_body
 from snakepit._tools._durable import RetryLater, mark_final
 from snakepit._values import _argument_types
 from snakepit.errors import Invalid, Refused
 from snakepit.worker._calls._invocation import Invocation
-from snakepit.worker._jobs import _table_arguments
+from snakepit.worker._jobs import _former_records
 from snakepit.worker._jobs._attempts import Unfinished, leaves
 from snakepit.worker._runtime import _output
 from snakepit.worker._runtime._tool_loop import ToolLoop
@@ -120,9 +120,6 @@ class Attempt:
         job = self._invocation.job
         if job is None or job.is_replay:
             raise mark_final(Refused("a workflow runs only as a job of its own", hint="submit it"))
-        if job.cluster_version < WORKFLOWS_SINCE:
-            message = f"workflows need version {WORKFLOWS_SINCE} of the state machine"
-            raise mark_final(Refused(message, hint="upgrade all nodes, and retry the job"))
 
     @_mistakes.unwatched
     def _load(self) -> ClusterJournal:
@@ -244,7 +241,7 @@ class Attempt:
             reason = verdict.reason
             if invocation.rejected_arguments:
                 reason += "; here the job's arguments no longer fit, so keep the workflow's old parameters"
-            reason = _table_arguments.explain_block(invocation, reason)
+            reason = _former_records.explain_block(invocation, reason)
             raise Unfinished.blocked(invocation, reason, verdict.value)
         raise Unfinished("waiting", verdict.reason, seen=verdict.seen, wake_ms=verdict.wake_ms)
 

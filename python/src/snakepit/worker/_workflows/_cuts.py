@@ -48,8 +48,7 @@ class Remainder:
         self.new_cut = self._plan_retry(history) if history.is_retried and self.entries else None
         if self.new_cut is not None:
             self._apply(self.new_cut)
-            if history.can_cut:
-                self.retries = {}
+            self.retries = {}
 
     def kept_outcome(self, operation: Operation) -> Outcome | None:
         """The outcome of an operation that isn't repeated, although its end was dropped."""
@@ -74,10 +73,6 @@ class Remainder:
     def _plan_retry(self, history: History) -> Entry | None:
         """Cut at the final failure. Any cut ends all backoffs."""
         last = history.entries[-1]
-        if not history.can_cut:
-            has_raised = last.outcome is not None and last.outcome.status == "raised"
-            reopens = has_raised and last.kind in RUNS_CODE and not last.is_cancelled
-            return Entry("reopen", last.number + 1, history.began_ms) if reopens else None
         start = final_failure(self.entries)
         if not start and all(retry.outcome is None for retry in history.retries.values()):
             return None
@@ -89,6 +84,7 @@ class Remainder:
             while self.entries and 0 < entry.start <= self.entries[-1].number:
                 self._drop(self.entries.pop())
         elif entry.phase == "reopen":
+            # Stored journals have this entry where a retry has dropped only the last failure.
             self._drop(self.entries.pop())
         elif entry.phase != "restart":
             self.entries.append(entry)

@@ -94,7 +94,7 @@ def describe(error: BaseException, depth: int = 0) -> Stored:
     if stored["details"] is not None:
         stored.update(args=[], attributes={})
     elif _native_base(kind) is not _built_in_base(kind):
-        # Workers of 0.6.0 can't create it.
+        # The mark of an extension type, whose native fields `rebuild` sets through `__setstate__`.
         stored["extension"] = stored["class"]
         stored["class"] = f"builtins:{_built_in_base(kind).__name__}"
     return stored

@@ -18,7 +18,7 @@ from google.protobuf.any_pb2 import Any as WireAny
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto.events_v1_pb2 import JobEntryRecorded
 from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolResponse
-from snakepit._running import CUTS_SINCE, warn_once, workflow_body
+from snakepit._running import warn_once, workflow_body
 from snakepit._transport import _methods, _status
 from snakepit._transport._methods import A, Method, Q
 from snakepit._values._encoding import URL_PREFIX
@@ -108,7 +108,7 @@ class ClusterJournal:
         self._stored_losses: set[str] = set()
         self._set_clock(invocation.call.job.now_ms)
         self.transport = invocation.callbacks.transport(invocation)
-        self.history = History(release=release, can_cut=invocation.call.job.cluster_version >= CUTS_SINCE)
+        self.history = History(release=release)
         self.settings = self._load()
         if self.settings.is_stopped and invocation.stop_request is not None:
             invocation.stop_request.set()

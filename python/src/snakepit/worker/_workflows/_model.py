@@ -20,7 +20,7 @@ Kind = Literal["session", "step", "relay", "timer", "signal", "ask", "jobs"]
 RUNS_CODE: Final = ("step", "relay")
 WAITS_FOR: Final = {"timer": "a timer", "signal": "a variable", "ask": "an answer", "jobs": "other jobs"}
 NEVER: Final = 2**63
-# The option of a stop or a start that ends the open `StopScope`s. Workers before 0.10.0 have none.
+# The option of a stop or a start that ends the open `StopScope`s.
 ENDS_SCOPES: Final = "ends scopes"
 # The prefix of the names that Snakepit itself passes to `changed`. Programs can't remove those calls.
 OWN_BRANCH: Final = "snakepit: "
@@ -287,7 +287,7 @@ class Entry:
     new_branches: Sequence[str] = ()
     # In the first entry: the job's caller and due time, which `Job.retry` would otherwise change.
     origin: Sequence[Any] = ()
-    # In the start of a step: see `Inputs`. 0.6.0 has stored no digests, but small arguments in full.
+    # In the start of a step: see `Inputs`. Stored entries without digests have small arguments in full.
     digests: Mapping[str, str] | None = None
     full_arguments: bytes = b""
     saw_stop: bool = False
@@ -315,8 +315,6 @@ class History:
     cursors: dict[str, int] = field(default_factory=dict)
     # Whether the job was retried by hand since the last entry.
     is_retried: bool = False
-    # Whether all nodes know the phase `cut`.
-    can_cut: bool = True
     # The code that runs now, if that is known, and the cluster's time when this attempt began.
     release: str = ""
     began_ms: int = 0

@@ -78,8 +78,7 @@ class StepSession:
         if self.is_abandoned:
             return True
         request = self._invocation.stop_request
-        # Nodes before 0.7.0 don't tell a running workflow.
-        if request is None or not self._journal.settings.HasField("is_stopped"):
+        if request is None:
             return self._journal.is_stopped()
         request.note_cut()
         return request.is_set

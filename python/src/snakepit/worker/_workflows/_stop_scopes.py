@@ -1,7 +1,7 @@
 """Lets a stop end a library's loop, which goes from step to step and never waits.
 
 The steps of such a loop are *parked* once a stop is requested: they do nothing more, and the stop doesn't
-wait for them. Its entry then cancels them like any wait, so older workers can replay the journal.
+wait for them. Its entry then cancels them like any wait.
 
 Other tasks can put that entry off forever, by going from step to step too. So the start of such a step ends
 the scopes, once their own steps have finished.
@@ -29,7 +29,7 @@ class StopScope:
         self._request = request
         self.task = cast("asyncio.Task[Any]", asyncio.current_task())
         self._earlier_cancels = self.task.cancelling()
-        # A stop that an older worker has recorded leaves the scope `exempt`.
+        # A stored stop without the option `ENDS_SCOPES` leaves the scope `exempt`.
         self.state: Literal["open", "stopped", "exempt", "left"] = "open"
 
     @property

@@ -44,7 +44,7 @@ const WEEKDAY_NUMBERING: &str =
 const TEXT_BYTES_MAX: usize = 256;
 
 /// Expands non-standard syntax such as `@daily`, `0/5` and `22-6`, and leaves other schedules unchanged. Jobs store the
-/// expanded form, because older nodes also compute run times and only understand standard syntax.
+/// expanded form, because the parser only understands standard syntax.
 pub fn normalize_schedule(text: String) -> String {
     if text.len() > TEXT_BYTES_MAX {
         return text;

@@ -39,7 +39,7 @@ pub struct Cursor {
     pub last_state: String,
     /// The version of the variable that the leader wrote. It differs after an edit or a rollback of the session.
     pub version: u64,
-    /// The due times that it has dropped most recently. Leaders before 0.9.0 ignore this, and remove it.
+    /// The due times that it has dropped most recently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dropped: Option<Dropped>,
 }

@@ -27,7 +27,7 @@ const SERVE: &str = "
 import subprocess, sys, greeter, snakepit
 
 with snakepit.serve([greeter.greet], sys.argv[1], name='guest'):
-    subprocess.run([sys.argv[2], '--endpoints', sys.argv[1], 'job', 'wait', 'guest@s'], check=True)
+    subprocess.run([sys.argv[2], '--endpoints', sys.argv[1], 'job', 'wait', 'job@guest'], check=True)
 ";
 
 fn serve(cluster: &Cluster, folder: &Path) -> Command {
@@ -55,13 +55,18 @@ async fn jobs_wait_until_refused_workers_are_upgraded() {
     fs::write(folder.join("greeter.py"), TOOLS).unwrap();
     fs::write(&downgrade, DOWNGRADE).unwrap();
     let cluster = Cluster::start(Spec::nodes(1)).await;
-    cluster.session("s").await;
+    let output = printed(&run(serve(&cluster, folder)).0);
+    assert!(output.contains(MESSAGE), "{output}");
+    assert_eq!(failures(&cluster).len(), 1, "even without any pool");
+
     let settings = json!({"env": {"PYTHONPATH": folder}, "backoff_max_ms": 1_000});
     let settings = definition("greeter", 1, settings);
     cluster.put_pool("own", &settings, &[]).await;
+    // Jobs of an unknown tool run one at a time per session.
     for pool in ["own", "guest"] {
+        cluster.session(pool).await;
         cluster.succeed(&[
-            "job", "submit", "greet", "-s", "s", "--name", pool, "--pool", pool,
+            "job", "submit", "greet", "-s", pool, "--name", "job", "--pool", pool,
         ]);
     }
 
@@ -71,21 +76,19 @@ async fn jobs_wait_until_refused_workers_are_upgraded() {
         .await;
     assert!(pool.problem.starts_with(MESSAGE), "{pool:?}");
     assert!(pool.problem_log.contains(MESSAGE), "{pool:?}");
-    let output = printed(&run(serve(&cluster, folder)).0);
-    assert!(output.contains(MESSAGE), "{output}");
     let found = failures(&cluster);
     let [own, guest] = &found[..] else {
         panic!("there are not two failed checks: {found:?}");
     };
     assert!(own.contains("pool own") && own.contains(MESSAGE), "{own}");
     assert!(guest.contains("offer guest are refused"), "{guest}");
-    for job in ["own@s", "guest@s"] {
+    for job in ["job@own", "job@guest"] {
         assert_eq!(cluster.succeed(&["job", "show", job]).0["state"], "ready");
     }
 
     fs::remove_file(downgrade).unwrap();
     output_of(serve(&cluster, folder));
-    for job in ["own@s", "guest@s"] {
+    for job in ["job@own", "job@guest"] {
         assert_eq!(cluster.succeed(&["job", "wait", job]).0, "hello");
         assert_eq!(cluster.succeed(&["job", "show", job]).0["attempt"], 1);
     }

@@ -78,6 +78,8 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
         Ok(pools) if pools.is_empty() => {
             let remedy = "to call tools, add a pool with `snakepit pool add`";
             checks.warn("pools", "there are no pools", remedy);
+            // An offer whose workers are all refused isn't a pool.
+            super::packages::check(&mut checks, &live, &[]);
         }
         Ok(pools) => {
             pools.iter().for_each(|pool| check_pool(&mut checks, pool));

@@ -20,7 +20,7 @@ build_previous() {
     say 'building the previous release, once per machine'
     mkdir -p "$previous_dir"
     git archive "$previous_commit" | tar -x -C "$previous_dir"
-    (cd "$previous_dir" && unset CARGO_TARGET_DIR && scripts/setup && scripts/build dev >/dev/null)
+    (cd "$previous_dir" && unset CARGO_TARGET_DIR SNAKEPIT_SETUP_VENV && scripts/setup --test && scripts/build dev >/dev/null)
     # The binary marks the build as complete.
     mv "$previous_dir/target/debug/snakepit" "$previous_dir/snakepit"
     rm -rf "$previous_dir/target"

@@ -13,16 +13,18 @@ use super::earlier;
 
 /// `surface` checks that no documented name has disappeared.
 const FIRST_PAGES: [&str; 3] = ["tutorial", "readme", "surface"];
-/// These need only Snakepit's own package.
-pub const BASIC_GUIDES: [&str; 7] = [
+/// These need only the packages of the core suite.
+const BASIC_GUIDES: [&str; 6] = [
     "schedules",
     "workflows",
-    "streaming",
     "offers",
     "jobs",
     "tools",
     "sessions",
 ];
+
+/// This guide also needs uvloop. The other pages must not find it, because every worker would use it.
+const STREAMING: &str = "streaming";
 
 fn recorded() -> PathBuf {
     earlier::folder().join("format-10/programs")
@@ -60,14 +62,15 @@ fn upgraded(upgrades: &Path, changelog: &str) -> Result<TempDir, String> {
     Ok(copy)
 }
 
-/// Run the examples of these pages with today's program, and with the package that `python` has.
-pub fn run_pages(pages: &[&str], python: &Path) {
+/// Run the examples of these pages with today's program, the packages that `python` has, and those in `python_path`.
+fn run_pages(pages: &[&str], python: &Path, python_path: Option<&Path>) {
     if !can_isolate() {
         return;
     }
     let changelog = fs::read_to_string(programs::crate_dir().join("../CHANGELOG.md")).unwrap();
     let copy = upgraded(&earlier::folder().join("upgrades"), &changelog).unwrap();
     let mut run = earlier::command(&copy.path().join("run.sh"), python);
+    run.envs(python_path.map(|folder| ("PYTHONPATH", folder)));
     let (printed, _) = output_of(run.args(pages).env("AT_ONCE", "2"));
     for page in pages {
         let passed = format!("ok      {page}");
@@ -76,22 +79,33 @@ pub fn run_pages(pages: &[&str], python: &Path) {
     }
 }
 
+pub fn run_basic_guides(python: &Path) {
+    run_pages(&BASIC_GUIDES, python, None);
+    let packages = tempfile::tempdir().unwrap();
+    let lock = programs::crate_dir().join("../python/locks/dev.txt");
+    let mut pip = Command::new(python);
+    pip.args(["-m", "pip", "install", "uvloop", "--constraint"]);
+    output_of(pip.arg(lock).arg("--target").arg(packages.path()));
+    run_pages(&[STREAMING], python, Some(packages.path()));
+}
+
 #[test]
 fn examples_of_the_first_pages_work() {
-    run_pages(&FIRST_PAGES, &programs::python());
+    run_pages(&FIRST_PAGES, &programs::python(), None);
 }
 
 #[test]
 fn examples_of_the_basic_guides_work() {
-    run_pages(&BASIC_GUIDES, &programs::python());
+    run_basic_guides(&programs::python());
 }
 
 #[test]
 fn examples_of_the_other_guides_work() {
     let files = files(&recorded().join("pages"), "md");
     let pages = files.iter().filter_map(|file| file.file_stem()?.to_str());
-    let pages = pages.filter(|page| !FIRST_PAGES.contains(page) && !BASIC_GUIDES.contains(page));
-    run_pages(&pages.collect::<Vec<_>>(), &programs::python());
+    let tested = [&FIRST_PAGES[..], &BASIC_GUIDES, &[STREAMING]].concat();
+    let others: Vec<_> = pages.filter(|page| !tested.contains(page)).collect();
+    run_pages(&others, &programs::python(), None);
 }
 
 #[test]

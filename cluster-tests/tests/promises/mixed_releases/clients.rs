@@ -7,12 +7,12 @@ use snakepit_cluster_tests::command::{output_of, succeed};
 use snakepit_cluster_tests::{Cluster, Spec};
 
 use super::Release;
-use crate::promises::recorded_programs::{BASIC_GUIDES, run_pages};
+use crate::promises::recorded_programs::run_basic_guides;
 
 #[test]
 #[ignore = "needs a build of the previous release: run `scripts/test mixed_releases`"]
 fn previous_python_clients_and_workers_run_their_guides() {
-    run_pages(&BASIC_GUIDES, &Release::previous().python);
+    run_basic_guides(&Release::previous().python);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,7 @@ use snakepit_client::{Access, Client, ClientOptions, ConnectionString, Endpoint,
 use snakepit_evidence::source::LogSource;
 use snakepit_local::{Record, is_starting};
 use snakepit_proto::transport::{NodeKeys, PublicKey};
-use snakepit_report::terminal::{Stream, is_control};
+use snakepit_report::terminal::Stream;
 
 use crate::input::{Globals, login};
 use crate::output::list::List;
@@ -104,15 +104,6 @@ impl Context {
         let variable = std::env::var_os("SNAKEPIT_PRINCIPAL");
         let variable = variable.map(|name| name.to_string_lossy().into_owned());
         let principal = self.globals.principal.clone().or(variable);
-        if principal
-            .as_ref()
-            .is_some_and(|name| name.contains(is_control))
-        {
-            static WARNED: Once = Once::new();
-            WARNED.call_once(|| {
-                note!("warning: the principal contains control characters, which will be recorded in the event log\nhint: check --principal and SNAKEPIT_PRINCIPAL");
-            });
-        }
         // The token names the user already.
         let default = || match access.has_token() {
             true => String::new(),

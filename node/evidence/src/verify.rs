@@ -112,14 +112,10 @@ pub fn read_checkpoint(path: &Path, keys: &[String]) -> Result<Checkpoint> {
     })
 }
 
-/// Read a checkpoint file. Its signature covers the line endings, so they are not converted.
+/// Read a checkpoint file, and restore the line endings of a signed note. PowerShell writes CRLF, and `jq -r` adds a line.
 pub(crate) fn read_note(path: &Path) -> Result<String> {
-    let note = snakepit_proto::text::read(path).map_err(Error::file("read", path))?;
-    if note.contains("\r\n") {
-        let error = failed!("{} has Windows line endings (CRLF)", path.display());
-        return Err(error.hint("convert the file back to LF"));
-    }
-    Ok(note)
+    let text = snakepit_proto::text::read(path).map_err(Error::file("read", path))?;
+    Ok(text.trim_ascii_end().replace("\r\n", "\n") + "\n")
 }
 
 fn verifying_key(argument: &str) -> Result<VerifyingKey> {

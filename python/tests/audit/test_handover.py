@@ -44,7 +44,7 @@ def test_every_checkpoint_is_compared(file: str, option: str, capsys: pytest.Cap
     assert "checkpoint monday" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("converted", ["receipt", "export", "export.manifest.json", "monday"])
+@pytest.mark.parametrize("converted", ["receipt", "export", "export.manifest.json"])
 def test_converted_line_endings_are_named(converted: str, capsys: pytest.CaptureFixture[str]) -> None:
     Path(converted).write_bytes(Path(converted).read_bytes().replace(b"\n", b"\r\n"))
     file = "receipt" if converted == "receipt" else "export"

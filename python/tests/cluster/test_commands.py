@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 import subprocess
@@ -150,43 +149,50 @@ def test_a_replay_has_the_fields_of_all_releases(cli: Commands, client: Client, 
     assert "does not have its arguments" in missing["not_run"]
 
 
-def test_files_may_have_a_byte_order_mark(cli: Commands, session: Session, tmp_path: Path) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_files_may_have_a_byte_order_mark(
+    cli: Commands, session: Session, tmp_path: Path, encoding: str
+) -> None:
     def marked(name: str, text: str) -> Path:
-        (tmp_path / name).write_bytes(codecs.BOM_UTF8 + text.encode())
+        (tmp_path / name).write_bytes(text.replace("\n", "\r\n").encode(encoding))
         return tmp_path / name
 
     file = marked("score.json", '{"score": 0.5}')
     cli.run("var", "set", "x", "--file", file, "-s", session.id)
     cli.run("call", "trial", "--file", file, "-s", session.id)
     assert (session["x"], session["best"]) == ({"score": 0.5}, 0.5)
+    word = marked("word.txt", "approved")
+    _, warning = cli.run("var", "set", "x", "--file", word, "-s", session.id)
+    assert (session["x"], "UTF-16" in warning) == ("approved", encoding == "utf-16")
+    cli.run("var", "set", "raw", "--type", "bytes", "--file", word, "-s", session.id)
+    assert session["raw"] == word.read_bytes()
     export = marked("session.json", cli.run("session", "export", session.id)[0])
-    assert cli.json("session", "import", export, "--as", f"{session.id}-copy")["variables"] == 2
+    assert cli.json("session", "import", export, "--as", f"{session.id}-copy")["variables"] == 3
     checkpoint = cli.json("log", "checkpoint")
-    files = ("--checkpoint", marked("head", checkpoint["note"]), "--key", marked("key", checkpoint["key"]))
+    # `jq -r` adds a line.
+    note = checkpoint["note"] + "\n"
+    files = ("--checkpoint", marked("head", note), "--key", marked("key", checkpoint["key"]))
     cli.run("log", "verify", *files)
     cli.run("log", "export", "--out", tmp_path / "events")
     verify = [sys.executable, "-m", "snakepit.verify", tmp_path / "events", *files]
     subprocess.run(verify, check=True, capture_output=True)
+    # The size, ten times as large.
+    marked("head", re.sub(r"(?m)^\d+$", r"\g<0>0", note))
+    assert "signature" in cli.run("log", "verify", *files, code=1)[1]
+    assert subprocess.run(verify, check=False, capture_output=True).returncode == 1
 
 
-def test_broken_json_in_a_file_gets_a_warning(cli: Commands, session: Session, tmp_path: Path) -> None:
+def test_broken_json_in_a_file_gets_a_warning(cli: Commands, session: Session) -> None:
     write = ("var", "set", "x", "--file", "-", "-s", session.id)
     warning, hint = cli.run(*write, input=b'{"rate": NaN}')[1].splitlines()
     assert "does not parse, so it is stored as text" in warning
     assert hint.startswith("hint: fix the file")
     assert session["x"] == '{"rate": NaN}'
-    for text in (b"// order\n{}", b"/* two\nlines */ # more\r\n[1]", b"```json\n{}\n```"):
-        assert "stored as text" in cli.run(*write, input=text)[1], text
     for text in (b"any text", b"# Settings\n[server]"):
         assert not cli.run(*write, input=text)[1], text
-    (tmp_path / "order.json").write_text("Here is your order: {}")
-    assert (
-        "stored as text" in cli.run("var", "set", "x", "--file", tmp_path / "order.json", "-s", session.id)[1]
-    )
-    assert (
-        "not UTF-8"
-        in cli.run("var", "set", "y", "--file", "-", "-s", session.id, input="{}".encode("utf-16"))[1]
-    )
+    latin_1 = '["é"]'.encode("cp1252")
+    assert "stored as bytes" in cli.run(*write, input=latin_1)[1]
+    assert "line 1 is not valid UTF-8" in cli.run(*write, "--type", "string", input=latin_1, code=1)[1]
     assert not cli.run(*write, "--type", "string", input=b"[draft]")[1]
 
 

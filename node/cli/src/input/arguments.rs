@@ -48,17 +48,14 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
 /// `bytes`, it is the given bytes, or a JSON object that encodes bytes. For other types, it is JSON, or else a string, or
 /// else bytes.
 pub(crate) fn value(bytes: &[u8], type_name: Option<&str>) -> Json {
-    let Some(text) = as_text(bytes) else {
-        return bytes_to_json(bytes);
+    let value = match type_name {
+        Some("string" | "choice" | "module") => text::decode(bytes).ok().map(Json::from),
+        Some("bytes") => as_text(bytes)
+            .and_then(|text| json::read(&text).ok())
+            .filter(|encoded| type_name_of(encoded) == "bytes"),
+        _ => as_text(bytes).map(|text| json::read(&text).unwrap_or_else(|_| text.into())),
     };
-    match type_name {
-        Some("string" | "choice" | "module") => text.into(),
-        Some("bytes") => match json::read(&text) {
-            Ok(encoded) if type_name_of(&encoded) == "bytes" => encoded,
-            _ => bytes_to_json(bytes),
-        },
-        _ => json::read(&text).unwrap_or_else(|_| text.into()),
-    }
+    value.unwrap_or_else(|| bytes_to_json(bytes))
 }
 
 /// The content of a file, unless it is binary. Binary data can start like UTF-16, and most byte pairs are valid in it, so
@@ -118,7 +115,7 @@ mod tests {
             assert_eq!(value(file, None), expected);
             assert_eq!(value(file, Some("bytes")), bytes_to_json(file));
         }
-        assert_eq!(value(b"\xff\xfe1\0", Some("string")), json!("1"));
+        assert_eq!(value(b"\xff\xfe\x1b\0", Some("string")), json!("\x1b"));
         // Quiet 16-bit audio, UTF-32, and an unpaired surrogate.
         for file in [
             &b"\xff\xfe\x02\0\x90\xff"[..],

@@ -155,7 +155,9 @@ def _key_text(key_or_path: str) -> str:
 def _notes(paths: Sequence[Path], label: str) -> dict[str, str]:
     """The texts of checkpoints by label, which includes the path if there are several."""
     labelled = {label if len(paths) == 1 else f"{label} {path}": path for path in paths}
-    return {name: _text(path, name) for name, path in labelled.items()}
+    texts = {name: _text(path, name) for name, path in labelled.items()}
+    # Restores the line endings of a signed note. PowerShell writes CRLF, and `jq -r` adds a line.
+    return {name: text.rstrip(" \t\r\n").replace("\r\n", "\n") + "\n" for name, text in texts.items()}
 
 
 def _text(path: Path, label: str) -> str:

@@ -47,8 +47,6 @@ class Checkpoint(Note):
 
 def read(note: str, label: str) -> Checkpoint:
     """Read a note. Raises Fault with `label` as the name of the note."""
-    if "\r\n" in note:
-        raise Fault(f"{label} has Windows line endings (CRLF)", "convert the file back to LF")
     if _CONTROL.search(note):
         raise Fault(f"{label} has control characters", _HINT)
     text, mark, signature_lines = note.rpartition("\n\n")

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use snakepit_report::{Result, failed};
 
-use crate::source::read_text;
+use crate::disk::read_text;
 
 /// User names that only tell a keyring which password to supply.
 const PUBLIC_USERS: [&str; 4] = ["__token__", "aws", "oauth2accesstoken", "VssSessionToken"];

@@ -1,13 +1,23 @@
-//! Operations on whole folders. All of them block.
+//! Operations on files and whole folders. All of them block.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use snakepit_proto::files;
+use snakepit_proto::{files, text};
 use snakepit_report::{Error, Result, failed};
 
 /// For more entries, syncing the whole file system is faster than syncing each.
 const SINGLE_SYNCS_MAX: usize = 200;
+
+/// Read a project's file that must be text. `None` if it cannot be opened.
+pub(crate) fn read_text(path: &Path) -> Result<Option<String>> {
+    match text::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            Err(Error::file("read", path)(error))
+        }
+        text => Ok(text.ok()),
+    }
+}
 
 /// A folder and everything in it. Doesn't follow links.
 pub(crate) fn tree(dir: &Path) -> impl Iterator<Item = ignore::DirEntry> {

@@ -10,6 +10,7 @@ use snakepit_report::format::first_names;
 use snakepit_report::{Error, Result, failed};
 
 use crate::archive::{Files, LOCK, MANIFEST};
+use crate::disk::read_text;
 use crate::exports::{self, POETRY_LOCK, PYLOCK};
 use crate::indexes::{self, INDEX_OPTIONS, Indexes, LINK_OPTIONS, LOGIN, options};
 use crate::lock::{
@@ -17,7 +18,6 @@ use crate::lock::{
 };
 use crate::metadata::SETUP_CFG;
 use crate::selection::Selection;
-use crate::source::read_text;
 use crate::workspace::{self, SIBLINGS, UV_LOCK, inside};
 use crate::{credentials, fingerprint, programs, review};
 

@@ -3,11 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use snakepit_proto::text;
 use snakepit_report::format::first_names;
 use snakepit_report::{Error, Result, failed};
 
@@ -344,16 +342,6 @@ pub(crate) fn read(listing: &Listing, locate: impl Fn(&str) -> PathBuf) -> Resul
     files.collect()
 }
 
-/// Read a project's file that must be text. `None` if it cannot be opened.
-pub(crate) fn read_text(path: &Path) -> Result<Option<String>> {
-    match text::read(path) {
-        Err(error) if error.kind() == ErrorKind::InvalidData => {
-            Err(Error::file("read", path)(error))
-        }
-        text => Ok(text.ok()),
-    }
-}
-
 fn is_clutter(path: &Path, name: &str) -> bool {
     CLUTTER.contains(&name)
         || name.ends_with(".egg-info")
@@ -385,10 +373,12 @@ fn secrecy(path: &Path, name: &str) -> Option<&'static str> {
     }
 }
 
-/// The content of a file. Empty if it is unreadable or binary.
+/// The ASCII in a file, for a search for secrets. A file needn't be valid text to hold one, so this doesn't decode it.
+/// Skipping NULs also finds secrets in UTF-16 and UTF-32, even if they were appended to a file in another encoding.
 fn text_to_search(path: &Path) -> String {
-    let bytes = fs::read(path).unwrap_or_default();
-    text::decode(&bytes).unwrap_or_default().into_owned()
+    let mut bytes = fs::read(path).unwrap_or_default();
+    bytes.retain(|byte| *byte != 0);
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 fn has_secret_field(path: &Path) -> bool {

@@ -177,11 +177,20 @@ fn urls_with_credentials_are_rejected() {
 }
 
 #[test]
-fn secrets_are_found_in_files_from_powershell() {
+fn secrets_are_found_in_any_encoding() {
     let project = Project::new();
     let key = format!("-----BEGIN PRIVATE KEY-----\n{}", "A".repeat(64));
-    project.write("key.txt", from_powershell(&key));
-    assert_eq!(list(&project.dir).unwrap().left_out[0].0, "key.txt");
+    let utf_32 = Vec::from_iter(key.chars().flat_map(|it| u32::from(it).to_le_bytes()));
+    for content in [
+        from_powershell(&key),
+        [b"notes\n", &from_powershell(&key)[2..]].concat(),
+        // `openssl pkcs12` writes names in Latin-1.
+        [b"friendlyName: M\xfcller\n", key.as_bytes()].concat(),
+        utf_32,
+    ] {
+        project.write("key.txt", content);
+        assert_eq!(list(&project.dir).unwrap().left_out[0].0, "key.txt");
+    }
     let index = from_powershell("-i https://ann:s3cret@a.invalid\n");
     project.write("requirements.txt", &index);
     assert_fails(list(&project.dir), "line 1: a URL contains credentials");

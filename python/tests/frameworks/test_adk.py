@@ -18,7 +18,7 @@ from google.adk.sessions.base_session_service import GetSessionConfig
 from google.genai.types import Content, Part
 from pydantic_core import PydanticSerializationError
 
-from snakepit import LocalCluster, errors
+from snakepit import LocalCluster, errors, testing, tool
 from snakepit._client._sender import AsyncSender
 from snakepit.integrations.google_adk import SnakepitSessionService, StaleSessionError
 from tests.frameworks.common import ODD_IDS, in_loop, new_prefix
@@ -47,6 +47,20 @@ async def read(service: SnakepitSessionService, session: Session, **config: Any)
 
 def texts(session: Session) -> list[str]:
     return [event.content.parts[0].text for event in session.events]
+
+
+@pytest.mark.filterwarnings("ignore:snakepit.testing ignores the header")
+@in_loop
+async def test_recent_events_in_memory() -> None:
+    @tool
+    def unused() -> None: ...
+
+    async with testing.connect_async([unused]) as client:
+        service = SnakepitSessionService(client)
+        session = await service.create_session(**ANN, session_id="s")
+        for text in "abcd":
+            await service.append_event(session, event(text))
+        assert texts(await read(service, session, num_recent_events=2)) == ["c", "d"]
 
 
 @in_loop

@@ -216,7 +216,8 @@ def read_list(variable: pb.Variable, request: sessions.ReadListRequest) -> sessi
     items = _encoding.decode(variable.value)
     if not isinstance(items, list):
         raise errors.Invalid(f"variable {variable.name} is not a list")
-    part = (items[::-1] if request.newest_first else items)[: request.limit or _PAGE_SIZE]
+    first: int = getattr(request, "from")
+    part = (items[::-1] if request.newest_first else items)[first : first + (request.limit or _PAGE_SIZE)]
     return sessions.ReadListResponse(
         items=map(_encoding.encode_item, part),
         length=len(items),

@@ -38,7 +38,7 @@ FIELDS: Final = {
     "GetVariableRequest": f"{_VARIABLE} bypass_cache allow_unsent",
     "BatchGetVariablesRequest": "session_id variable_identifiers include_metadata bypass_cache allow_unsent",
     "ListVariablesRequest": "session_id pattern page_size without_values",
-    "ReadListRequest": f"{_VARIABLE} limit newest_first",
+    "ReadListRequest": f"{_VARIABLE} from limit newest_first",
     "RegisterVariableRequest": (
         "session_id name type initial_value initial_binary_value constraints_json metadata "
         "access_control_json"

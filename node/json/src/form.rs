@@ -214,6 +214,8 @@ impl Field {
     fn text(&self) -> Result<Cow<'_, str>, &'static str> {
         let text = match self.kind {
             Kind::Text => std::str::from_utf8(&self.content).ok().map(Cow::from),
+            // UTF-32 begins like UTF-16, and would decode to text with a NUL after every character.
+            Kind::File | Kind::Json if self.content.starts_with(b"\xff\xfe\0\0") => None,
             Kind::File | Kind::Json => decode(&self.content).ok(),
         };
         text.ok_or(

@@ -182,7 +182,7 @@ def test_files_may_have_a_byte_order_mark(
     assert subprocess.run(verify, check=False, capture_output=True).returncode == 1
 
 
-def test_broken_json_in_a_file_gets_a_warning(cli: Commands, session: Session) -> None:
+def test_broken_json_in_a_file_gets_a_warning(cli: Commands, session: Session, tmp_path: Path) -> None:
     write = ("var", "set", "x", "--file", "-", "-s", session.id)
     warning, hint = cli.run(*write, input=b'{"rate": NaN}')[1].splitlines()
     assert "does not parse, so it is stored as text" in warning
@@ -194,6 +194,9 @@ def test_broken_json_in_a_file_gets_a_warning(cli: Commands, session: Session) -
     assert "stored as bytes" in cli.run(*write, input=latin_1)[1]
     assert "line 1 is not valid UTF-8" in cli.run(*write, "--type", "string", input=latin_1, code=1)[1]
     assert not cli.run(*write, "--type", "string", input=b"[draft]")[1]
+    for content in (b"", b"// Settings\n{}", "{}".encode("utf-16")[:-1]):
+        (file := tmp_path / "settings.json").write_bytes(content)
+        assert "looks like JSON" in cli.run("var", "set", "x", "--file", file, "-s", session.id)[1], content
 
 
 @pytest.mark.parametrize("script", ["{loop} < rows", "cat rows | {loop}"])

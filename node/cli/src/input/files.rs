@@ -40,7 +40,7 @@ impl ValueArg {
         let value = arguments::value(&bytes, type_name);
         match type_name {
             None | Some("any") if self.file.is_some() || given == "-" => {
-                if let Some(warning) = untyped_warning(&bytes) {
+                if let Some(warning) = untyped_warning(&bytes, self.file.as_deref()) {
                     warn(&Error::failed(warning));
                 }
             }
@@ -59,16 +59,20 @@ fn json_error(bytes: &[u8]) -> Option<String> {
     Some(json::read(&arguments::as_text(bytes)?).err()?.to_string())
 }
 
-/// The warning for a file that is stored as another type than its first bytes suggest.
-fn untyped_warning(bytes: &[u8]) -> Option<String> {
-    let opens_json = |bytes: &[u8]| matches!(bytes.trim_ascii_start(), [b'{' | b'[', ..]);
+/// The warning for a file that is stored as another type than its name or its first bytes suggest.
+fn untyped_warning(bytes: &[u8], path: Option<&Path>) -> Option<String> {
+    let extension = path.and_then(Path::extension).unwrap_or_default();
+    let looks_like_json = |bytes: &[u8]| {
+        extension.eq_ignore_ascii_case("json")
+            || matches!(bytes.trim_ascii_start(), [b'{' | b'[', ..])
+    };
     let Some(text) = arguments::as_text(bytes) else {
-        return opens_json(bytes).then(|| {
+        return looks_like_json(bytes).then(|| {
             "the value looks like JSON but is not UTF-8, so it is stored as bytes; hint: save the file as UTF-8".into()
         });
     };
     let error = json::read(&text).err()?;
-    if opens_json(text.as_bytes()) {
+    if looks_like_json(text.as_bytes()) {
         return Some(format!(
             "the value looks like JSON but does not parse, so it is stored as text: {error}; hint: fix the file; JSON does not allow NaN, comments, trailing commas or single quotes"
         ));
@@ -80,7 +84,7 @@ fn untyped_warning(bytes: &[u8]) -> Option<String> {
 
 /// The bytes of a value on the command line. A dash stands for standard input.
 pub(crate) fn argument(text: &str) -> Result<Vec<u8>> {
-    // Without a file or a pipe, there is nothing to read. Earlier releases always stored the dash.
+    // Without a file or a pipe, there is nothing to read.
     if text != "-" || !has_input() {
         return Ok(text.into());
     }

@@ -137,6 +137,10 @@ fn files_in_utf16_are_text_unless_the_parameter_takes_bytes() {
         let request = request(schema, Kind::File, &[&utf16("é")]).unwrap();
         assert_eq!(request.binary_parameters["x"], utf16("é"));
     }
+    assert!(
+        request(string, Kind::File, &[b"\xff\xfe\0\0a\0\0\0"]).is_err(),
+        "UTF-32"
+    );
     let too_large = request(string, Kind::File, &[&utf16(&"語".repeat(BYTES_MAX / 2))]);
     assert_eq!(too_large, Err(FormError::TooLarge));
 }

@@ -57,6 +57,7 @@ pub mod tools;
 #[cfg(feature = "grpc")]
 pub mod transport;
 pub mod values;
+pub mod versions;
 
 /// All schemas, for gRPC reflection: an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -2,6 +2,7 @@
 //! histories, missing data, full disks, or paused jobs.
 
 use snakepit_client::{Pauses, StatusResponse};
+use snakepit_proto::versions::{OLDEST_SUPPORTED, is_before};
 
 use crate::status::NodeStatus;
 
@@ -20,13 +21,12 @@ pub const UNSUPPORTED_HINT: &str =
 pub fn unsupported_releases<'a>(
     statuses: impl Iterator<Item = &'a StatusResponse>,
 ) -> Option<String> {
-    let is_too_old = |status: &&StatusResponse| {
-        (0..10).any(|minor| status.version.starts_with(&format!("0.{minor}.")))
-    };
+    let is_too_old = |status: &&StatusResponse| is_before(&status.version, OLDEST_SUPPORTED);
     let describe = |it: &StatusResponse| format!("node {} has {}", it.node_id, it.version);
     let nodes = Vec::from_iter(statuses.filter(is_too_old).map(describe)).join(", ");
-    (!nodes.is_empty())
-        .then(|| format!("this release does not work with nodes older than 0.10.0: {nodes}"))
+    (!nodes.is_empty()).then(|| {
+        format!("this release does not work with nodes older than {OLDEST_SUPPORTED}: {nodes}")
+    })
 }
 
 fn members(nodes: &[NodeStatus]) -> impl Iterator<Item = (&NodeStatus, &StatusResponse)> {

@@ -65,8 +65,6 @@ pub struct ToolCall {
     /// Its place in a chain. If the worker cannot run it there, the call fails with
     /// [`CallError::NoneFree`](crate::CallError::NoneFree).
     pub link: Option<ChainLink>,
-    /// Whether the node that accepted the call can commit the jobs that its tool submits.
-    pub may_submit: bool,
     /// Set if the call is an attempt of a job. It then has no `deadline` of its own.
     pub job: Option<Arc<JobAttempt>>,
 }

@@ -7,6 +7,7 @@ use std::time::Instant;
 use prost::Message as _;
 use snakepit_machine::{CODE_DIGITS, ID_BYTES_MAX, is_code};
 use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::cluster::PackageRefusal;
 use snakepit_proto::headers::{self, PRINCIPAL};
 use snakepit_proto::worker::{FromWorker, Hello};
 use tonic::metadata::MetadataMap;
@@ -65,6 +66,21 @@ impl Applicant {
 }
 
 impl Pools {
+    /// The fleets and offers whose workers this node has refused.
+    pub fn package_refusals(&self) -> Vec<PackageRefusal> {
+        self.inner.refusals.lock().list(Instant::now())
+    }
+
+    /// Forget the refusals of pools whose old workers are gone. `is_served` says whether a pool has workers on any node.
+    pub fn forget_resolved_refusals(&self, is_served: impl Fn(&str) -> bool) {
+        for PackageRefusal { pool, .. } in self.package_refusals() {
+            if is_served(&pool) {
+                let mut refusals = self.inner.refusals.lock();
+                refusals.forget_if_idle(&pool, Instant::now());
+            }
+        }
+    }
+
     /// Add an external worker to its pool, and return the messages for it. `user` is the verified sender, if there is one.
     pub fn admit(&self, applicant: Applicant, user: Option<&str>) -> Result<Outgoing, Status> {
         let kind = applicant.kind();
@@ -86,7 +102,10 @@ impl Pools {
             _ => self.offer_pool(&name)?,
         };
         // This comes last, so that only a worker that could otherwise join causes a finding in `doctor`.
-        self.check_package(&pool, &hello)
+        self.inner
+            .refusals
+            .lock()
+            .check(&pool.name, pool.kind, &hello, Instant::now())
             .inspect_err(|_| self.remove_unused_offers())?;
         if pool.state().workers.len() >= PROCESSES_MAX {
             return Err(Status::resource_exhausted(format!(

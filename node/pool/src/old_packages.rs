@@ -7,18 +7,15 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use snakepit_proto::cluster::PackageRefusal;
+use snakepit_proto::versions::{OLDEST_SUPPORTED, is_before};
 use snakepit_proto::worker::Hello;
 use tonic::Status;
 
 use crate::error::shorten;
 use crate::kind::PoolKind;
-use crate::pool::Pool;
-use crate::pools::Pools;
 use crate::problem::Problem;
 use crate::process::worker_process::Process;
 
-/// The major and minor version of the oldest package that may connect.
-const PACKAGE_MIN: (u64, u64) = (0, 10);
 /// How long a refused process gets to print the reason and exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of pools whose last refusal is kept.
@@ -35,16 +32,14 @@ pub(crate) struct OldPackage(String);
 impl OldPackage {
     /// None if the worker may connect. Other implementations have their own versions, and name no interpreter.
     pub(crate) fn of(hello: &Hello) -> Option<Self> {
-        let mut numbers = hello.sdk_version.split('.').map(|it| it.parse().ok());
-        let version = (numbers.next()??, numbers.next()??);
-        (!hello.python_version.is_empty() && version < PACKAGE_MIN)
+        (!hello.python_version.is_empty() && is_before(&hello.sdk_version, OLDEST_SUPPORTED))
             .then(|| Self(shorten(&hello.sdk_version).replace(char::is_control, " ")))
     }
 
     fn reason(&self) -> String {
-        let ((major, minor), own) = (PACKAGE_MIN, env!("CARGO_PKG_VERSION"));
+        let own = env!("CARGO_PKG_VERSION");
         format!(
-            "the worker has version {} of Snakepit's Python package, but nodes need {major}.{minor}.0 or later; hint: install snakepit-cluster {own} in the worker's Python environment",
+            "the worker has version {} of Snakepit's Python package, but nodes need {OLDEST_SUPPORTED} or later; hint: install snakepit-cluster {own} in the worker's Python environment",
             self.0
         )
     }
@@ -74,7 +69,7 @@ struct Refusal {
 
 impl Refusals {
     /// Refuse an old worker and remember it. Any other worker shows that the pool was upgraded.
-    fn check(
+    pub(crate) fn check(
         &mut self,
         pool: &str,
         kind: PoolKind,
@@ -106,12 +101,12 @@ impl Refusals {
     }
 
     /// Forget the refusal of a pool that has workers, unless an old one may still be trying to connect.
-    fn forget_if_idle(&mut self, pool: &str, now: Instant) {
+    pub(crate) fn forget_if_idle(&mut self, pool: &str, now: Instant) {
         self.0
             .retain(|name, it| name != pool || now - it.time < RETRY_INTERVAL_MAX);
     }
 
-    fn list(&mut self, now: Instant) -> Vec<PackageRefusal> {
+    pub(crate) fn list(&mut self, now: Instant) -> Vec<PackageRefusal> {
         self.0.retain(|_, it| now - it.time < REFUSAL_AGE_MAX);
         let describe = |(pool, refusal): (&String, &Refusal)| PackageRefusal {
             pool: pool.clone(),
@@ -120,29 +115,6 @@ impl Refusals {
             age_ms: (now - refusal.time).as_millis() as u64,
         };
         self.0.iter().map(describe).collect()
-    }
-}
-
-impl Pools {
-    /// Refuse an external worker whose package is too old.
-    pub(crate) fn check_package(&self, pool: &Pool, hello: &Hello) -> Result<(), Status> {
-        let mut refusals = self.inner.refusals.lock();
-        refusals.check(&pool.name, pool.kind, hello, Instant::now())
-    }
-
-    /// The fleets and offers whose workers this node has refused.
-    pub fn package_refusals(&self) -> Vec<PackageRefusal> {
-        self.inner.refusals.lock().list(Instant::now())
-    }
-
-    /// Forget the refusals of pools whose old workers are gone. `is_served` says whether a pool has workers on any node.
-    pub fn forget_resolved_refusals(&self, is_served: impl Fn(&str) -> bool) {
-        for PackageRefusal { pool, .. } in self.package_refusals() {
-            if is_served(&pool) {
-                let mut refusals = self.inner.refusals.lock();
-                refusals.forget_if_idle(&pool, Instant::now());
-            }
-        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use snakepit_client::StatusResponse;
 use snakepit_local::check::Checks;
 use snakepit_proto::cluster::{PackageRefusal, Worker};
+use snakepit_proto::versions::is_before;
 use snakepit_report::format::human_ms;
 
 const OWN: &str = env!("CARGO_PKG_VERSION");
@@ -55,14 +56,6 @@ fn check_outdated(checks: &mut Checks, workers: &[Worker]) {
         let remedy = format!("install {OWN} for these workers, and for all clients");
         checks.warn("packages", found, remedy);
     }
-}
-
-/// Whether `release` is older than `other`. False if either cannot be parsed.
-fn is_before(release: &str, other: &str) -> bool {
-    let numbers = |text: &str| -> Option<Vec<u64>> {
-        text.split('.').map(|part| part.parse().ok()).collect()
-    };
-    (numbers(release).zip(numbers(other))).is_some_and(|(one, other)| one < other)
 }
 
 #[cfg(test)]

@@ -80,7 +80,6 @@ impl Router {
             idempotency_key,
             is_nested: context.call.is_some(),
             read_index,
-            may_submit: true,
             ..ToolCall::default()
         };
         if !call.request.parameters_if_declared.is_empty() {

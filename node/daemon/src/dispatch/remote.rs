@@ -159,7 +159,6 @@ fn from_peer(call: peer::RoutedCall) -> Result<ToolCall, Failure> {
         reads: call.note_reads.then(Default::default),
         atomic: call.atomic,
         read_index: call.read_index,
-        may_submit: call.may_submit,
         ..ToolCall::default()
     })
 }
@@ -189,7 +188,7 @@ fn to_peer(call: ToolCall) -> peer::RoutedCall {
         note_reads: call.reads.is_some(),
         atomic: call.atomic,
         read_index: call.read_index,
-        may_submit: call.may_submit,
+        may_submit: true,
     }
 }
 

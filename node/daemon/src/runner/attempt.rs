@@ -286,7 +286,6 @@ impl JobExecutor {
             origin: self.replica.id(),
             pool: pool.clone(),
             reads: Some(Arc::default()),
-            may_submit: true,
             job: Some(reservation.attempt(description)),
             ..ToolCall::default()
         };

@@ -232,7 +232,7 @@ impl Ticket {
             values: None,
             chain: self.call.link.map_or(0, |link| link.chain),
             link: self.call.link.map_or(0, |link| link.number),
-            may_submit: self.call.may_submit,
+            may_submit: true,
             job: self.call.job.as_ref().map(|job| job.description.clone()),
         }
     }

@@ -30,7 +30,6 @@ impl Cursor {
     pub(super) fn token(&self) -> String {
         let epoch = self.epoch.map_or(String::new(), |epoch| epoch.to_string());
         match self.time {
-            // It has no slash, so earlier releases reject it instead of continuing in another order.
             Some(time) => format!("{epoch}.{}.{}", time.time_ms, time.position),
             None => format!("{epoch}/{}@{}", self.name, self.session_id),
         }

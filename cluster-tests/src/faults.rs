@@ -107,6 +107,16 @@ impl Faults {
         self.set(4, bytes.to_ne_bytes());
     }
 
+    /// Count a file that the test has written as synced, so that it survives a power cut.
+    pub fn record_synced(&self, path: &Path) {
+        let file = fs::metadata(path).expect("the file exists");
+        let record = [file.ino(), file.len()].map(u64::to_ne_bytes).concat();
+        let records = File::options().create(true).append(true).open(&self.synced);
+        let written =
+            records.and_then(|mut records| std::io::Write::write_all(&mut records, &record));
+        written.expect("the folder for temporary files can be written");
+    }
+
     /// Simulate a power cut: remove all data that a killed node had not synced from its files.
     pub(crate) fn lose_unsynced(&self, data: &Path) {
         let records = fs::read(&self.synced).unwrap_or_default();

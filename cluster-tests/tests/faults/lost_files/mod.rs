@@ -346,7 +346,8 @@ async fn interrupted_starts_and_joins_cause_no_refusal() {
     // As after a detected difference, the next start replaces the state.
     cluster.node(new).stop();
     let heal = cluster.node(new).data().join("heal.json");
-    fs::write(heal, r#"{"reason":"a test"}"#).unwrap();
+    fs::write(&heal, r#"{"reason":"a test"}"#).unwrap();
+    cluster.node(new).faults().record_synced(&heal);
     interrupt(&mut cluster, new).await;
     cluster.restart(&[new]).await;
     assert_eq!(get(&cluster.client_of(new)).await, 4);

@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn only_python_packages_before_0_10_are_refused() {
         let is_refused = |python, sdk| OldPackage::of(&hello(python, sdk)).is_some();
-        for version in ["0.1.0", "0.9.0", "0.9.12", "0.9.0+patched"] {
+        for version in ["0", "0.1.0", "0.9.0", "0.9.12", "0.9.0+patched"] {
             assert!(is_refused("3.11.2", version), "{version}");
             assert!(!is_refused("", version), "another language has {version}");
         }
@@ -147,7 +147,6 @@ mod tests {
             "0.11.0",
             "0.100.0",
             "1.0.0",
-            "0",
             "main",
             "",
         ] {

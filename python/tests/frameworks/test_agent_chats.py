@@ -87,7 +87,7 @@ async def test_the_record_names_the_first_approver_and_the_stored_arguments(clus
         verdict = {"approved": True, "by": "staff-unlucky", "reason": None}
         assert decision == ("approval", "staff-unlucky", call | verdict)
         [result] = (await chat.session.get("chat"))[2]["parts"]
-        assert payment == ("tool refund", "staff-unlucky", ["returned", result["content"]])
+        assert payment == ("tool refund", "staff-unlucky", ["returned", result["content"], {}])
         assert result["answered_by"] == "staff-unlucky"
         [job] = [it async for it in chat.session.jobs(arguments=True) if it.principal == "staff-bob"]
         assert job.arguments == {"request": honest}

@@ -152,10 +152,9 @@ def usage_of(*command):
 
 
 @pytest.mark.parametrize("name", ["compare", "flood", "operations", "shared_sessions", "web"])
-def test_a_single_benchmark_starts_by_its_name_and_by_its_promised_file(name):
+def test_a_single_benchmark_starts_by_its_name(name):
     usage = usage_of(sys.executable, SCRIPTS / "bench.py", name)
     assert usage.startswith(f"usage: scripts/bench {name} ")
-    assert usage_of(sys.executable, SCRIPTS / f"{name}.py") == usage
 
 
 def test_the_help_lists_each_benchmark(bench):

@@ -1,12 +1,14 @@
 //! Normal operation of a group: start, writes, reads, leader changes and restarts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_machine::{Answer, VERSIONS};
 use snakepit_raft::{
-    Consistency, Dismissal, MembershipError, ProposeError, RaftOptions, Role, TransferError,
+    Consistency, Dismissal, Group, LocalNode, MembershipError, ProposeError, RaftOptions, Role,
+    StartError, SystemClocks, TransferError,
 };
-use snakepit_storage::StateStore;
+use snakepit_storage::{Identity, StateStore};
 
 use crate::cluster::*;
 
@@ -84,6 +86,20 @@ async fn the_first_write_has_the_lowest_version_although_a_member_has_never_repo
         cluster.store(leader).head().machine_version,
         *VERSIONS.start()
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_limited_below_the_version_in_use_does_not_start() {
+    let mut cluster = Cluster::form(options()).await;
+    cluster.kill(3);
+    let (log, state) = open(cluster.dir(3), 3).await;
+    let local = LocalNode::new(Identity::read(cluster.dir(3)).unwrap().unwrap());
+    let limited = RaftOptions {
+        machine_version_max: VERSIONS.start() - 1,
+        ..options()
+    };
+    let started = Group::start(local, limited, log, state, Arc::new(SystemClocks)).await;
+    assert!(matches!(started, Err(StartError::Version { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -22,7 +22,7 @@ fn load_text(text: &str) -> Settings {
 }
 
 /// Recorded files limit the state machine to the version of their release, which must be raised.
-const UPGRADE_STEP: &str = "raft.machine_version_max=17";
+const UPGRADE_STEP: &str = "raft.machine_version_max=18";
 
 /// The folders with recorded settings from earlier releases.
 fn releases() -> Vec<PathBuf> {

@@ -92,4 +92,6 @@ pub use row::{
 pub use rows::{Chunks, Rows, RowsError, RowsExt, RowsMut, variable_id, variable_number};
 pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
-pub use version::{AUTOMATIC_VERSION_MAX, REMOVALS_SINCE, Stamp, VERSIONS, Version};
+pub use version::{
+    REMOVALS_SINCE, SAFE_DEFAULTS_SINCE, Stamp, VERSIONS, Version, automatic_version,
+};

@@ -21,19 +21,28 @@
 //! | 15 | The grace period after an outage can be capped, and no longer counts as a use |
 //! | 16 | No decision changes; all nodes know the pool settings `queue_bytes_max` and `served_by`, and the affinity `none` |
 //! | 17 | No decision changes; the log has removed events. Only a restore that removes some begins this version |
+//! | 18 | The decisions with a predicate for this version in [`Version`]; new jobs follow the rules of 0.11.0 |
 
 use std::ops::RangeInclusive;
 
 use crate::Limits;
 
 /// The versions with which a cluster of this build can run. Older ones only occur in stored entries, see [`Version`].
-pub const VERSIONS: RangeInclusive<u32> = 16..=17;
+pub const VERSIONS: RangeInclusive<u32> = 16..=18;
 
 /// The first version whose log can have removed events.
 pub const REMOVALS_SINCE: u32 = 17;
 
-/// The highest version to which a cluster moves by itself.
-pub const AUTOMATIC_VERSION_MAX: u32 = 16;
+/// The first version that no node of 0.10.0 supports, and whose requests and jobs get the defaults of 0.11.0.
+pub const SAFE_DEFAULTS_SINCE: u32 = 18;
+
+/// The version to which a cluster moves by itself once all its members support the version `supported`.
+pub fn automatic_version(supported: u32) -> u32 {
+    match supported {
+        REMOVALS_SINCE => REMOVALS_SINCE - 1,
+        _ => supported,
+    }
+}
 
 /// The version that decides a command, with a predicate for each decision that has changed.
 ///

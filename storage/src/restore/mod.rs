@@ -18,8 +18,8 @@ use std::io;
 use std::path::PathBuf;
 
 use snakepit_machine::{
-    AUTOMATIC_VERSION_MAX, Body, Cause, EndRollout, Event, PauseJobs, Payload, REMOVALS_SINCE,
-    Removal, RemovePool, RolloutOutcome, RowsExt as _, json, stored,
+    Body, Cause, EndRollout, Event, PauseJobs, Payload, REMOVALS_SINCE, Removal, RemovePool,
+    RolloutOutcome, RowsExt as _, automatic_version, json, stored,
 };
 
 pub use self::founding::{Founding, Step};
@@ -208,7 +208,7 @@ fn attempt(
             Ok((restored, None, later))
         })?,
     };
-    let mut machine_version = node.machine_version.min(AUTOMATIC_VERSION_MAX);
+    let mut machine_version = automatic_version(node.machine_version);
     if !restored.removals.is_empty() {
         check_allows_removals(node)?;
         machine_version = machine_version.max(REMOVALS_SINCE);

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use snakepit_machine::{REMOVALS_SINCE, Removal};
+use snakepit_machine::Removal;
 
 use super::db::StateDb;
 use super::{StateStore, columns, events};
@@ -36,12 +36,14 @@ impl StateStore {
         Ok(known.get())
     }
 
-    /// The removals of old events, the oldest first. This reads nothing in a cluster that has had none.
+    /// The removals of old events, the oldest first.
     pub fn removals(&self) -> io::Result<&[Removal]> {
-        if self.head().machine_version < REMOVALS_SINCE {
-            return Ok(&[]);
+        match self.history() {
+            Ok(history) => Ok(history.map_or(&[], |history| &history.removals)),
+            // The missing segment is older than stored histories, and a removal would have rewritten it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(&[]),
+            Err(error) => Err(error),
         }
-        Ok(self.history()?.map_or(&[], |history| &history.removals))
     }
 
     /// Whether the last event was written by a restore.

@@ -21,7 +21,7 @@ use snakepit_cluster_tests::history::Outcome;
 use snakepit_cluster_tests::settings::quoted;
 use snakepit_cluster_tests::tools::{Lines, WORKERS, call, in_pool, run_tool};
 use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, programs};
-use snakepit_machine::AUTOMATIC_VERSION_MAX;
+use snakepit_machine::automatic_version;
 
 /// Number of writes that must be acknowledged in each step.
 const WRITES: u64 = 80;
@@ -281,7 +281,7 @@ async fn wait_for_highest_version(cluster: &Cluster) {
         let statuses = cluster.statuses().await?;
         let own = statuses.iter().map(|status| status.own.as_ref());
         let highest = own.map(|own| own.map(|own| own.machine_version)).min();
-        let highest = highest.flatten().min(Some(AUTOMATIC_VERSION_MAX));
+        let highest = highest.flatten().map(automatic_version);
         for status in &statuses {
             if Some(status.machine_version) != highest {
                 return Err(format!("{status:?}"));

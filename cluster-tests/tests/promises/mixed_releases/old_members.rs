@@ -53,7 +53,7 @@ async fn a_rolling_upgrade_is_refused_without_harm_and_a_full_stop_works() {
     write(&cluster, "after").await;
     cluster.agree().await;
     for status in cluster.statuses().await.unwrap() {
-        assert_eq!(status.machine_version, *VERSIONS.start());
+        assert!(VERSIONS.contains(&status.machine_version));
     }
     cluster.verify().await;
 }

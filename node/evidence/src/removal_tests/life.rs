@@ -18,7 +18,7 @@ pub fn apply(state: &StateStore, time_ms: u64, commands: Vec<Command>) -> Vec<Ou
     let index = head.applied.map_or(0, |last| last.index) + 1;
     let payload = EntryPayload::Proposal(Proposal {
         time_ms,
-        version: head.machine_version.max(AUTOMATIC_VERSION_MAX),
+        version: *snakepit_machine::VERSIONS.end(),
         limits: Limits::default(),
         commands,
     });

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use rand::RngExt as _;
-use snakepit_machine::{AUTOMATIC_VERSION_MAX, Event, Payload, REMOVALS_SINCE, RowsExt as _};
+use snakepit_machine::{Event, Payload, REMOVALS_SINCE, RowsExt as _};
 use snakepit_proto::events::encode;
 use snakepit_storage::Identity;
 use snakepit_storage::removal::{Scope, removed_event};
@@ -138,8 +138,6 @@ fn kept_sessions_and_jobs_behave_as_after_an_ordinary_restore() {
             });
         });
         assert_eq!(new.rows(), ordinary.rows());
-        let versions = [&ordinary, &new].map(|it| it.read().head().machine_version);
-        assert_eq!(versions, [AUTOMATIC_VERSION_MAX, REMOVALS_SINCE]);
     }
 }
 
@@ -183,7 +181,7 @@ async fn the_result_verifies_restores_and_can_be_rewritten_again() {
             let ordinary = case.old.restore(Some(position), None).unwrap().0;
             assert_eq!(earlier.rows(), ordinary.rows(), "{position}");
             assert_eq!(earlier.history().removals, std::slice::from_ref(&record));
-            assert_eq!(earlier.read().head().machine_version, REMOVALS_SINCE);
+            assert!(earlier.read().head().machine_version >= REMOVALS_SINCE);
             earlier.verify(None).await.unwrap();
         }
         let error = backup

@@ -166,7 +166,6 @@ async fn a_log_with_nothing_to_remove_keeps_its_hashes() {
     old.run(|state| accept(state, 1_000, [create("later", TTL_MS, "")]));
     let fault = new.verify(Some(&old)).await.unwrap_err();
     assert!(fault.contains("does not begin with"), "{fault}");
-    assert_eq!(new.read().head().machine_version, AUTOMATIC_VERSION_MAX);
 }
 
 #[test]

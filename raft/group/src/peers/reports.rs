@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use snakepit_machine::{AUTOMATIC_VERSION_MAX, VERSIONS};
+use snakepit_machine::{VERSIONS, automatic_version};
 use snakepit_proto::peer;
 use tonic::Status;
 
@@ -127,7 +127,7 @@ impl Reports {
         });
         let supported = supported.min().unwrap_or(self.machine_version_max);
         let supported = supported.min(self.machine_version_max);
-        supported.min(AUTOMATIC_VERSION_MAX).max(current)
+        automatic_version(supported).max(current)
     }
 
     /// Whether the voters with enough disk space are not a majority.
@@ -187,13 +187,13 @@ mod tests {
 
     #[test]
     fn the_version_rises_only_when_all_members_have_reported() {
-        let reports = reports(17);
+        let reports = reports(18);
         assert_eq!(reports.machine_version(&[2, 3], 15), 15);
-        reports.record(2, report(17, false)).unwrap();
+        reports.record(2, report(18, false)).unwrap();
         assert_eq!(reports.machine_version(&[2, 3], 15), 15);
         reports.record(3, report(16, false)).unwrap();
         assert_eq!(reports.machine_version(&[2, 3], 15), 16);
-        assert_eq!(reports.machine_version(&[], 15), 16);
+        assert_eq!(reports.machine_version(&[2], 15), 18);
         assert_eq!(
             reports.machine_version(&[2, 3], 17),
             17,

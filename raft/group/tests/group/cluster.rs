@@ -170,10 +170,7 @@ impl Cluster {
         let deadline = deadline();
         loop {
             self.wait_until_equal().await;
-            let highest = self
-                .options
-                .machine_version_max
-                .min(snakepit_machine::AUTOMATIC_VERSION_MAX);
+            let highest = snakepit_machine::automatic_version(self.options.machine_version_max);
             if self.store(1).head().machine_version == highest {
                 return;
             }

@@ -240,7 +240,7 @@ def test_debian_package_under_systemd(podman: Podman, examples: list[Block]) -> 
     assert server("find /etc/systemd -name 'snakepit*'") == ""
 
 
-@examples_of("docs/reference/releases.md", "Bake code into an image")
+@examples_of(PAGE, "Bake code into an image")
 def test_code_baked_into_the_image(podman: Podman, image: str, examples: list[Block]) -> None:
     [containerfile, steps] = examples
     [build, add] = commands(steps.text)

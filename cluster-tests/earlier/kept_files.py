@@ -79,7 +79,8 @@ def backups() -> None:
             check_variables(f"{name} in the restored backup", f"127.0.0.1:{port}", name, name, "version")
     finally:
         run("cluster", "down", "--dir", "copy")
-    works("the backup continues", "backup", backup, *CLUSTER)
+    keys = ["--keys", FILES / "backup-keys", "--config", f"{EXPECTED.name}/node-1/node.toml"]
+    works("the backup continues", "backup", backup, *keys, *CLUSTER)
     check("its manifests", len(list(backup.glob("*.json"))), 3)
     works("the longer backup verifies", "log", "verify", "--dir", backup)
 

@@ -233,9 +233,10 @@ async fn keys_are_copied_on_request_and_destroyed_after_an_erasure() {
         place.write(&id, 5).await;
     }
     let (output, warning) = run(place.backup());
-    assert!(output.status.success(), "{warning}");
+    assert_eq!(output.status.code(), Some(1), "{warning}");
     assert!(
-        warning.contains("the sealed values of 2 subjects"),
+        warning.contains("were copied")
+            && warning.contains("no key backup is recorded for 2 subjects"),
         "{warning}"
     );
     assert!(!place.keys().exists());

@@ -214,7 +214,19 @@ async fn events_and_keys_are_saved_after_a_loss_and_dropping_resumes_once_it_is_
     cluster.succeed(&["var", "blame", "x", "-s", "s"]);
     fail(cluster.command(&["log", "replay", "--session", "old"]), 1);
     assert!(run(mounts.nightly(&cluster, "archive")).0.status.success());
-    cluster.succeed(&["backup", text(&mounts.path("archive")), "--rehearse"]);
+    let (archive, vault) = (mounts.path("archive"), mounts.path("vault"));
+    let refusal = fail(
+        cluster.command(&["backup", text(&archive), "--rehearse"]),
+        1,
+    );
+    assert!(refusal.contains("without keys"), "{refusal}");
+    cluster.succeed(&[
+        "backup",
+        text(&archive),
+        "--rehearse",
+        "--keys",
+        text(&vault),
+    ]);
 
     restart(&mut cluster, |cluster| {
         cluster.node_ref(1).lose_disk();

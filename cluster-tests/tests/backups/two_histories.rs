@@ -218,19 +218,29 @@ async fn damage_without_a_trace_fails_the_rehearsal_until_all_files_are_reread()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_in_the_backup_get_a_warning_and_a_rehearsal_needs_the_signing_key() {
+async fn keys_stay_out_of_the_backup_and_a_rehearsal_needs_the_signing_key() {
     let (cluster, _folder_of_key, _) = signing_cluster().await;
     cluster.succeed(&["session", "create", "s"]);
     let node = cluster.node_ref(1);
     let (folder, settings) = (node.dir.join("backup"), node.settings());
-    let keys = folder.join("keys");
+    let inside = folder.join("keys");
+    let (output, error) = cluster.run(&[
+        "backup",
+        text(&folder),
+        "--keys",
+        text(&inside),
+        "--config",
+        text(&settings),
+    ]);
+    assert!(!output.status.success() && !inside.exists(), "{error}");
+    assert!(error.contains("is inside the backup"), "{error}");
+    let keys = node.dir.join("key-backup");
     let with_keys = |flags: &[&str]| {
         let words = ["backup", text(&folder), "--keys", text(&keys)];
         cluster.run(&[&words, flags].concat())
     };
     let (output, warnings) = with_keys(&["--config", text(&settings)]);
     assert!(output.status.success(), "{warnings}");
-    assert!(warnings.contains("is inside the backup"), "{warnings}");
     assert!(with_keys(&["--rehearse"]).0.status.success());
     fs::remove_file(keys.join("signing.key")).unwrap();
     let (output, error) = with_keys(&["--rehearse"]);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use snakepit_client::{Client, Subject};
+use snakepit_client::{Subject, clock};
 use snakepit_config::Settings;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_keys::{KeyId, KeyStore};
@@ -26,6 +26,8 @@ pub(crate) const SIGNING_KEY: &str = "signing.key";
 /// Maximum time until the node has the key of a new subject.
 const KEY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// Time until a nightly run must have copied a new key, as in the alert about key backups.
+const COPY_WITHIN_MS: u64 = 26 * 3_600_000;
 
 /// The settings of the node that has the keys.
 pub(super) fn settings(config: Option<&Path>) -> Result<Settings> {
@@ -206,20 +208,69 @@ fn copy_signing_key(path: &Path, folder: &Path) -> Result {
     key.save(&copy).map_err(Error::failed)
 }
 
-/// Warn if there are sealed sessions, whose values need keys.
-pub(super) async fn warn_without(client: &Client, notes: Notes) -> Result {
-    let subjects = client.list_subjects().await?;
-    match with_key(&subjects) {
-        0 => {}
-        count => tell!(
-            notes,
-            "warning: this backup has no keys, so the sealed values of {count} subjects will be unreadable after a restore; back up the keys with --keys"
-        ),
+/// For a run without `--keys`: fail unless other runs keep the backup of the keys up to date.
+pub(super) async fn check_copied(source: &Original) -> Result {
+    let mut subjects = source.client.list_subjects().await?;
+    subjects.retain(|subject| subject.erased_ms == 0);
+    if subjects.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    // A run reports to one node only.
+    let members = source.client.locate(source.status.members.clone()).await;
+    let statuses = members
+        .iter()
+        .filter_map(|(_, reached)| Some(&reached.as_ref().ok()?.status));
+    let copied_ms = statuses
+        .flat_map(|status| {
+            [
+                Some(status.keys_copied_ms),
+                status.archive.as_ref().map(|it| it.keys_copied_ms),
+            ]
+        })
+        .flatten()
+        .max();
+    match overdue(&subjects, copied_ms.unwrap_or(0), clock::now_ms()) {
+        0 => Ok(()),
+        count => Err(failed!(
+            "no key backup is recorded for {}, so a restore could not decrypt their values",
+            counted(count, "subject")
+        )
+        .hint("add --keys, here or in a separate run at least once a day")),
+    }
+}
+
+/// The number of subjects whose keys should have a backup by now, if those created up to `copied_ms` have one.
+fn overdue(subjects: &[Subject], copied_ms: u64, now_ms: u64) -> u64 {
+    let is_overdue = |subject: &&Subject| {
+        subject.created_ms > copied_ms
+            && (copied_ms == 0 || subject.created_ms + COPY_WITHIN_MS < now_ms)
+    };
+    subjects.iter().filter(is_overdue).count() as u64
 }
 
 /// The number of subjects that are not erased.
 fn with_key(subjects: &[Subject]) -> usize {
     subjects.iter().filter(|s| s.erased_ms == 0).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_key_may_wait_for_the_next_run_if_there_has_been_one() {
+        let subjects = [100, 200].map(|created_ms| Subject {
+            created_ms,
+            ..Subject::default()
+        });
+        let late_ms = 201 + COPY_WITHIN_MS;
+        for (copied_ms, now_ms, expected) in [
+            (0, 200, 2),
+            (100, 300, 0),
+            (100, late_ms, 1),
+            (200, late_ms, 0),
+        ] {
+            assert_eq!(overdue(&subjects, copied_ms, now_ms), expected);
+        }
+    }
 }

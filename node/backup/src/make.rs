@@ -61,13 +61,17 @@ impl BackupPlan<'_> {
                 Err(error)
             }
         };
+        let absolute = |path| std::path::absolute(path).unwrap_or_default();
         let keys = match self.keys.zip(settings) {
+            Some((dir, _)) if absolute(dir).starts_with(absolute(self.dir)) => Err(failed!(
+                "{} is inside the backup, so any copy of the backup could decrypt sealed values, even erased ones",
+                dir.display()
+            )
+            .hint("move that directory elsewhere, and pass its new path to --keys")),
             Some((dir, settings)) => keys::copy(&source, &settings, dir, is_owner, notes)
                 .await
                 .map(Some),
-            None => keys::warn_without(&source.client, notes)
-                .await
-                .map(|()| None),
+            None => Ok(None),
         };
         let mut report = LogBackupRequest {
             keys_copied_ms: keys.iter().flatten().next().map_or(0, |keys| keys.1),
@@ -117,6 +121,12 @@ impl BackupPlan<'_> {
             );
         }
         copied.is_logged = logged.is_ok();
+        if self.keys.is_none() {
+            let checked = keys::check_copied(&source).await;
+            checked.map_err(|error| {
+                error.context(&format!("{saved}, but the backup is not enough"))
+            })?;
+        }
         Ok(copied)
     }
 
@@ -193,7 +203,13 @@ impl BackupPlan<'_> {
         }
         if let Some(keys) = self.keys {
             warn_without_parent(keys, notes);
-            warn_about_keys(keys, self.dir, is_first, notes);
+            if !is_first && !keys.exists() {
+                let keys = keys.display();
+                tell!(
+                    notes,
+                    "warning: {keys} does not exist, although there are earlier backups\nhint: check that its disk or share is mounted"
+                );
+            }
         }
     }
 }
@@ -227,23 +243,6 @@ async fn copy_base(client: &Client, store: Store, notes: Notes) -> Result<Option
         }
     });
     work.await?
-}
-
-fn warn_about_keys(keys: &Path, dir: &Path, is_first: bool, notes: Notes) {
-    let absolute = |path| std::path::absolute(path).unwrap_or_default();
-    let shown = keys.display();
-    if absolute(keys).starts_with(absolute(dir)) {
-        tell!(
-            notes,
-            "warning: {shown} is inside the backup, so any copy of the backup can decrypt sealed values, even erased ones"
-        );
-    }
-    if !is_first && !keys.exists() {
-        tell!(
-            notes,
-            "warning: {shown} does not exist, although there are earlier backups\nhint: check that its disk or share is mounted"
-        );
-    }
 }
 
 /// A missing parent is the usual sign of a share that is not mounted.

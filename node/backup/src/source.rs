@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use jiff::Timestamp;
 use snakepit_client::{
     Client, ClientError, ClientOptions, Consistency, Endpoint, GetCheckpointResponse,
-    StatusResponse, is_member,
+    StatusResponse, clock, is_member,
 };
 use snakepit_evidence::source::last_index;
 use snakepit_report::format::time;
@@ -37,7 +36,7 @@ pub(crate) struct Original {
 impl Original {
     pub async fn open(client: Client) -> Result<Self> {
         let (client, first) = away_from_leader(client).await?;
-        let now_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
+        let now_ms = clock::now_ms();
         let confirming = client.clone().with_consistency(Consistency::Linearizable);
         let (index, unconfirmed) = match last_index(&confirming).await {
             Ok(index) => (index, None),

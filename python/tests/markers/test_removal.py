@@ -137,7 +137,7 @@ def test_each_marker_is_gone_or_its_kind_is_named(site):
             return site.json("cluster", "status")[0]["dropped_position"] >= position
 
         wait_until(has_dropped)
-    site.json("backup", "old-backup")
+    site.json("backup", "old-backup", "--keys", "old-keys", "--config", site.nodes[0].settings)
     [old] = site.stop()
     assert in_files(ALL, site.folder / "old-backup") == in_files(ALL, site.folder / "old-archive") == ALL
 
@@ -151,7 +151,7 @@ def test_each_marker_is_gone_or_its_kind_is_named(site):
         use_archive(site, f"{name}-archive")
         site.restore(name, old, *option)
         site.grow(name)
-        site.json("backup", f"{name}-backup")
+        site.json("backup", f"{name}-backup", "--keys", f"{name}-keys", "--config", site.nodes[0].settings)
         wait_until(lambda: any(site.folder.glob(f"{name}-archive/*.index")))  # noqa: B023
         for folder in (*site.stop(), site.folder / f"{name}-backup", site.folder / f"{name}-archive"):
             assert in_files(gone, folder) == set(), folder

@@ -175,7 +175,10 @@ async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
         cluster.succeed(&words(&format!("{now} --dir {folder}"))).0,
         diff
     );
-    fail(cluster.command(&["backup", folder, "--rehearse"]), 1);
+    fail(
+        cluster.command(&["backup", folder, "--rehearse", "--keys", keys]),
+        1,
+    );
     for path in &first {
         fs::remove_file(path).unwrap();
     }
@@ -186,7 +189,7 @@ async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
     for (path, bytes) in first.iter().zip(intact) {
         fs::write(path, bytes).unwrap();
     }
-    cluster.succeed(&["backup", folder, "--rehearse"]);
+    cluster.succeed(&["backup", folder, "--rehearse", "--keys", keys]);
     for path in files(share.path(), "base") {
         damage(&path);
     }

@@ -34,7 +34,11 @@ impl Life {
             self.prepare_key_copies(&words).await;
         }
         let before = self.moment_of(machine).await;
-        let made = self.operate(&words).succeed();
+        let outcome = self.operate(&words);
+        if !with_keys && outcome.code == 1 && outcome.notes.contains("no key backup") {
+            return Box::pin(self.back_up()).await;
+        }
+        let made = outcome.succeed();
         let (position, acknowledged) = (made["last"].as_u64().unwrap(), before.position);
         assert!(
             position >= acknowledged,

@@ -29,13 +29,13 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const REPAIR: &str = "check the directory's path; if the cluster is still running, `snakepit backup --keys` repairs it";
 
-/// Check that a backup can be restored, unless `interrupted` ends first. Also returns the number of missing keys.
+/// Check that a backup can be restored, unless `interrupted` ends first.
 pub async fn rehearse(
     path: &Path,
     keys: Option<&Path>,
     interrupted: impl Future<Output = ()>,
     notes: Notes,
-) -> Result<(Manifest, Restored, u64)> {
+) -> Result<(Manifest, Restored)> {
     let backup = snakepit_bucket::open_backup(path).map_err(Error::failed)?;
     warn_left_out(&backup, notes);
     let is_latest = backup.folder().latest() == Some(backup.manifest());
@@ -102,23 +102,18 @@ pub async fn rehearse(
             "the sealed values of {} cannot be read",
             counted(missing, "subject")
         );
-        match keys {
+        return Err(match keys {
             Some(keys) => {
-                return Err(
-                    failed!("{problem}, because {} lacks their keys", keys.display()).hint(REPAIR),
-                );
+                failed!("{problem}, because {} lacks their keys", keys.display()).hint(REPAIR)
             }
-            None => tell!(
-                notes,
-                "warning: {problem} without keys\nhint: pass their directory with --keys"
-            ),
-        }
+            None => failed!("{problem} without keys").hint("pass their directory with --keys"),
+        });
     }
     if let Some(key) = wrong_key {
         let key = key.display();
         return Err(failed!("{key} is missing, or did not sign this backup").hint(REPAIR));
     }
-    Ok((manifest, restored, missing))
+    Ok((manifest, restored))
 }
 
 /// Fails once the work has to stop: it was interrupted, or the disk is short of space.

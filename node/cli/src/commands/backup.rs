@@ -40,8 +40,8 @@ pub(crate) struct Args {
     /// List the backups in the directory instead of making one
     #[arg(long, conflicts_with_all = ["keys", "reread_all", "rehearse"])]
     list: bool,
-    /// Test-restore the latest backup in a temporary directory instead of making one. With --keys, fail if a key is
-    /// missing
+    /// Test-restore the latest backup in a temporary directory instead of making one. Fail if sealed sessions need a
+    /// key that --keys doesn't have
     #[arg(long, conflicts_with_all = ["config", "reread_all"])]
     rehearse: bool,
 }
@@ -109,7 +109,7 @@ async fn back_up(context: &Context, args: &Args) -> Result {
 
 async fn rehearse(context: &Context, args: &Args) -> Result {
     let rehearsal = restore::rehearse(&args.dir, args.keys.as_deref(), interrupted(), print_note);
-    let (manifest, restored, missing) = rehearsal.await?;
+    let (manifest, restored) = rehearsal.await?;
     let sentence = format!(
         "the backup of {} can be restored: {}, {}",
         without_fraction(&manifest.time),
@@ -121,7 +121,6 @@ async fn rehearse(context: &Context, args: &Args) -> Result {
         "time": manifest.time,
         "events": restored.events,
         "sessions": restored.sessions,
-        "missing_keys": missing,
     });
     context.done(&sentence, &json)
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import Iterator
 from concurrent import futures
 from pathlib import Path
@@ -14,6 +15,8 @@ import pytest
 
 import snakepit
 from snakepit import errors
+from snakepit._client._job_reader import JobReader
+from snakepit._client._ops.log import LogQuery, LogState
 from snakepit._client._ops.watches import WatchState
 from snakepit._client._scope import Scope
 from snakepit._proto import snakepit_bridge_pb2 as pb
@@ -249,6 +252,25 @@ def test_a_watch_that_is_accepted_but_needs_the_archive_gives_up() -> None:
     now[0] += 30
     with pytest.raises(errors.Unavailable, match="archive"):
         state.delay_after(error)
+
+
+@pytest.mark.parametrize("kind", ["watch", "log", "job"])
+def test_a_nodes_answer_outranks_a_refused_connection(kind, monkeypatch) -> None:
+    now = [0.0]
+    monkeypatch.setattr(time, "monotonic", lambda: now[0])
+    state = {
+        "watch": lambda: WatchState(Scope("s"), (), initial=True, after=7, budget_s=30, clock=time.monotonic),
+        "log": lambda: LogState(LogQuery("", (), {}, None, None, 0, 0, 0, follow=False)),
+        "job": lambda: JobReader((), 2),
+    }[kind]()
+    answer = errors.Unavailable("the archive is unreachable")
+    refusal = errors.Unavailable("failed to connect to 127.0.0.1:7002: Connection refused")
+    answer.__cause__ = refusal.__cause__ = _Status(grpc.StatusCode.UNAVAILABLE)
+    for error in (refusal, answer, refusal):
+        state.delay_after(error)
+    now[0] += 30
+    with pytest.raises(errors.Unavailable, match="archive"):
+        state.delay_after(refusal)
 
 
 class _Status(grpc.RpcError):

@@ -52,6 +52,7 @@ class JobReader:
         # Whether a failed request may have submitted the job.
         self._maybe_done = False
         self._failures = 0
+        self._error: SnakepitError | None = None
         self._give_up_at = 0.0
 
     def call(self) -> Call[Any]:
@@ -93,11 +94,13 @@ class JobReader:
     def delay_after(self, error: SnakepitError) -> float:
         """The delay in seconds before the next request. Raises the error if the stream cannot continue."""
         if not self._failures:
-            self._give_up_at = time.monotonic() + _attempts.TIMEOUT_S
+            self._give_up_at, self._error = time.monotonic() + _attempts.TIMEOUT_S, None
+        self._error = _status.error_to_report(self._error, error)
         self._failures += 1
         self._maybe_done |= error.maybe_done
         may_pass = _status.is_resumable(error) and not _status.is_definitive(error)
         if not may_pass or time.monotonic() >= self._give_up_at:
+            error = self._error or error
             error.job_id = error.job_id or self.job_id
             error.maybe_done = self._maybe_done or self._has_begun
             raise error

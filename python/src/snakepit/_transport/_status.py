@@ -120,6 +120,15 @@ def is_resumable(error: errors.SnakepitError) -> bool:
     return status_code(error.__cause__) in RESUMABLE_CODES
 
 
+def error_to_report(
+    earlier: errors.SnakepitError | None, latest: errors.SnakepitError | None
+) -> errors.SnakepitError | None:
+    """Which of two failures to reopen a stream explains more. A node's answer outranks a failure to connect."""
+    if latest is None or (earlier is not None and _wording.was_not_connected(latest.message)):
+        return earlier
+    return latest
+
+
 def blames_node(error: grpc.RpcError) -> bool:
     """Whether the next request should go to another node. The failure of a tool is no reason for that."""
     trailers = read_trailers(error)

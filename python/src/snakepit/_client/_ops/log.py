@@ -134,6 +134,7 @@ class LogState:
         self._position = 0
         self._attempt = 0
         self._failing_since: float | None = None
+        self._error: SnakepitError | None = None
         self._opened_at: float | None = None
         self._has_checked_removals = False
 
@@ -211,7 +212,7 @@ class LogState:
     def accept(self, message: cluster.StoredEvent) -> LogEvent | None:
         """The event to pass on; None if it was passed on before."""
         self._attempt = 0
-        self._failing_since = None
+        self._failing_since = self._error = None
         if not message.event:
             # The answer to `with_previous`.
             self._previous_hash = message.hash
@@ -234,9 +235,10 @@ class LogState:
         was_stable = opened_at is not None and now - opened_at >= _attempts.ATTEMPT_TIMEOUT_S
         is_released = error is not None and error.reason == _status.NOT_READY
         if self._failing_since is None or (self._query.follow and (was_stable or is_released)):
-            self._failing_since = now
-        elif now - self._failing_since >= _attempts.TIMEOUT_S:
-            raise error or Unavailable("the nodes keep closing the stream")
+            self._failing_since, self._error = now, None
+        self._error = _status.error_to_report(self._error, error)
+        if now - self._failing_since >= _attempts.TIMEOUT_S:
+            raise self._error or Unavailable("the nodes keep closing the stream")
         self._attempt += 1
         return 0.0 if self._attempt == 1 else _attempts.backoff_s(self._attempt, 1)
 

@@ -56,6 +56,7 @@ class WatchState:
         self._clock = clock
         self._attempt = 0
         self._failing_since: float | None = None
+        self._error: SnakepitError | None = None
         self._opened_at: float | None = None
         # Whether the last stream needed an unreachable archive. Then only an update shows that a node works.
         self._needs_archive = False
@@ -135,10 +136,11 @@ class WatchState:
         if was_stable and not self._needs_archive:
             self._reset_failures()
         self._opened_at = None
+        self._error = _status.error_to_report(self._error, error)
         if self._failing_since is None:
             self._failing_since = now
         elif now - self._failing_since >= self._budget_s:
-            raise error or Unavailable("the nodes keep closing the watch")
+            raise self._error or Unavailable("the nodes keep closing the watch")
         self._attempt += 1
         return 0.0 if self._attempt == 1 else _attempts.backoff_s(self._attempt, 1)
 
@@ -176,7 +178,7 @@ class WatchState:
 
     def _reset_failures(self) -> None:
         self._attempt = 0
-        self._failing_since = None
+        self._failing_since = self._error = None
 
 
 class JobsWatchState(WatchState):

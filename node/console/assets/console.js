@@ -8,7 +8,7 @@ const TIMEOUT_MS = 5000;
 const main = document.querySelector("main");
 const pause = document.getElementById("pause");
 const offline = document.getElementById("offline");
-const TIME_FIELDS = "input[name=since], input[name=until]";
+const TIME_FIELDS = "input[name=since], input[name=until], .search input:is([name=at], [name=compare]):not([type=range], [type=hidden])";
 const ZONELESS_TIME = /^(?:today|yesterday|(\d{4}-\d\d-\d\d)(?:[Tt ](\d\d)(:\d\d(?::\d\d(?:\.\d+)?)?)?)?)$/;
 // What the server has sent for each part, before its times were changed.
 const sent = new WeakMap();
@@ -179,6 +179,15 @@ document.addEventListener("formdata", ({ target, formData }) => {
   for (const { name, value } of target.querySelectorAll(TIME_FIELDS)) formData.set(name, withOffset(value));
   for (const [name, value] of [...formData]) if (value === "") formData.delete(name);
 });
+
+// A second click must not send a change again while the first is under way. The Back button makes the form usable again.
+let isSending = false;
+document.addEventListener("submit", (event) => {
+  if (event.target.method !== "post") return;
+  if (isSending) event.preventDefault();
+  isSending = true;
+});
+addEventListener("pageshow", () => (isSending = false));
 
 pause.addEventListener("click", () => {
   isPaused = !isPaused;

@@ -7,6 +7,9 @@ use axum::response::Redirect;
 
 use crate::html::Text;
 
+/// The field which says that spaces around the other fields belong to their values.
+pub(crate) const EXACT: &str = "exact";
+
 /// The response that sends a browser to an address.
 pub(crate) fn redirect(address: &str) -> Redirect {
     Redirect::to(&format!(".{address}"))
@@ -14,10 +17,13 @@ pub(crate) fn redirect(address: &str) -> Redirect {
 
 /// An address. Fields that are empty are left out.
 pub(crate) fn url(path: &str, fields: &[(&str, &str)]) -> String {
-    let fields: Vec<_> = fields
+    let mut fields: Vec<_> = fields
         .iter()
         .filter(|(_, value)| !value.is_empty())
         .collect();
+    if fields.iter().any(|(_, value)| *value != value.trim()) {
+        fields.push(&(EXACT, "1"));
+    }
     match serde_urlencoded::to_string(fields) {
         Ok(query) if !query.is_empty() => format!("{path}?{query}"),
         _ => path.to_owned(),

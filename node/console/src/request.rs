@@ -7,10 +7,11 @@ use std::time::Duration;
 use axum::body::Bytes;
 use axum::extract::{self, FromRequest};
 use axum::http::{Method, StatusCode};
-use snakepit_client::{Client, Consistency};
-use snakepit_report::times::time_ms;
+use snakepit_client::{Client, Consistency, clock};
+use snakepit_report::times::Time;
 
 use crate::html::{Problem, Result};
+use crate::links;
 use crate::overview::{Overview, OverviewCache};
 
 /// Maximum time for one request to the cluster. A page without a majority says so after this time.
@@ -87,14 +88,21 @@ impl Request {
     pub fn time_ms(&self, name: &str) -> Result<u64> {
         match self.text(name).trim() {
             "" => Ok(0),
-            // Pages show times with this suffix.
-            text => time_ms(text.trim_end_matches(" UTC")).map_err(Problem::invalid),
+            text => parse_time_ms(text),
         }
     }
 
     /// The text of a field; empty if it is missing.
     pub fn text(&self, name: &str) -> &str {
         self.fields.get(name).map_or("", String::as_str)
+    }
+
+    /// The text of a search field, without the spaces that come with pasted text.
+    pub fn filter(&self, name: &str) -> &str {
+        match self.text(links::EXACT) {
+            "" => self.text(name).trim(),
+            _ => self.text(name),
+        }
     }
 
     /// The text of a field that must not be empty.
@@ -113,6 +121,13 @@ impl Request {
         number(text)
             .ok_or_else(|| Problem::invalid(format!("{name} is {text:.100}; hint: use an integer")))
     }
+}
+
+/// A time in milliseconds since 1970. Pages read the cluster's clock when they get their version.
+pub(crate) fn parse_time_ms(text: &str) -> Result<u64> {
+    // Pages show times with this suffix.
+    let time = text.trim_end_matches(" UTC").parse::<Time>();
+    Ok(time.map_err(Problem::invalid)?.ms(clock::now_ms()))
 }
 
 /// A whole number, also as pages show it: with commas between its thousands. 0 for an empty text.

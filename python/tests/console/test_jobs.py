@@ -126,7 +126,7 @@ def test_a_question_is_answered_once_from_the_inbox(page, session):
     job = session.submit("confirm", text="<b>40</b>")
     wait_until(lambda: job.status().questions)
     page.goto("/jobs?state=asking")
-    expect(column(page, "Question")).to_have_text(['"<b>40</b>"'])
+    expect(column(page, "Question")).to_have_text(["<b>40</b>"])
     page.get_by_role("link", name="Answer").click()
     second = page.context.new_page()
     second.goto(page.url)

@@ -112,12 +112,28 @@ def test_the_local_user_answers_for_the_staff(page, order):
     page.get_by_role("link", name="Answer").click()
     page.get_by_role("button", name="Approve").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Not allowed")
-    page.go_back()
     page.get_by_label("Answer as").fill("staff-bob")
     page.get_by_label("Answer as").press("Enter")
+    expect(page.locator("#problem")).to_contain_text("the answer is empty")
     page.get_by_label("Answer as").fill("staff-zoë")
-    page.get_by_role("button", name="Approve").click()
+    page.get_by_role("button", name="Approve").dblclick()
+    expect(page.locator("#journal")).to_contain_text("answered by staff-zoë")
     assert order.result() == "approved by staff-zoë"
+
+
+def test_a_typed_answer_is_never_replaced_by_a_button(page, session):
+    job = session.submit("confirm", text="Refund 40?\nThe order was late.")
+    wait_until(lambda: job.status().questions)
+    page.set_viewport_size({"width": 360, "height": 640})
+    page.goto(f"/jobs?state=asking&session={session.id}")
+    expect(column(page, "Question")).to_be_in_viewport()
+    page.get_by_role("link", name="Answer").click()
+    assert page.locator("pre").inner_text() == "Refund 40?\nThe order was late."
+    page.get_by_label("Another answer").fill("only up to 20")
+    page.get_by_role("button", name="Approve").click()
+    expect(page.locator("#problem")).to_contain_text("two answers")
+    page.get_by_label("Another answer").press("Enter")
+    assert job.result() == "only up to 20"
 
 
 def test_bidi_controls_are_shown_and_not_obeyed(page, session):

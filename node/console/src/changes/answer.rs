@@ -2,6 +2,8 @@
 
 use axum::response::Redirect;
 use serde_json::Value as Json;
+use snakepit_client::Job;
+use snakepit_proto::session::Question;
 
 use super::job::conflict;
 use crate::html::{Block, Field, Form, Input, Page, Problem, Result, Text};
@@ -13,33 +15,8 @@ use crate::request::Request;
 const VERDICTS: &[(&str, &str)] = &[("true", "Approve"), ("false", "Deny")];
 
 pub(crate) async fn form(request: Request) -> Result {
-    let job = request.client.job_status(&id(&request)?).await?;
-    let wanted = request.number("question")?;
-    let mut questions = job.questions()?.into_iter();
-    let (question, value) = questions
-        .find(|(question, _)| question.id == wanted)
-        .ok_or_else(|| {
-            conflict(format!(
-                "question {wanted} is no longer open; hint: see the job's page for its outcome"
-            ))
-        })?;
-    let hint = format!(
-        "Your principal must match {}. If it doesn't, enter the name of the person you act for. The log records that as USER/NAME if you have a token or the node key, and otherwise as unverified.",
-        question.by.join(" or ")
-    );
-    let fields = [
-        Field::hidden("session", &job.session_id),
-        Field::hidden("name", &job.name),
-        Field::hidden("question", wanted.to_string()),
-        Field::line(
-            "principal",
-            "Answer as",
-            &request.client.options().principal,
-        )
-        .hint(hint),
-        Field::new("value", "", "", Input::Buttons(VERDICTS)),
-        Field::line("other", "Another answer, as JSON or text", ""),
-    ];
+    let (job, question, value) = find(&request).await?;
+    let principal = &request.client.options().principal;
     let facts = vec![
         (
             "Job",
@@ -49,24 +26,76 @@ pub(crate) async fn form(request: Request) -> Result {
         ("Deadline", Text::time(question.deadline_ms)),
     ];
     let blocks = [
-        Block::Code(format!("{value:#}")),
+        Block::Code(match value {
+            Json::String(text) => text,
+            value => format!("{value:#}"),
+        }),
         Block::Facts(facts),
-        Form::change("/answer", "Send this answer", fields).into(),
+        fields(&job, &question, principal, "").into(),
     ];
     Ok(Page::new(format!("Answer {}", job.tool))
         .above(above(&job))
         .part("change", "", blocks))
 }
 
+/// The open question that the request names, with its job and its value.
+async fn find(request: &Request) -> Result<(Job, Question, Json)> {
+    let job = request.client.job_status(&id(request)?).await?;
+    let wanted = request.number("question")?;
+    let mut questions = job.questions()?.into_iter();
+    let (question, value) = questions
+        .find(|(question, _)| question.id == wanted)
+        .ok_or_else(|| {
+            conflict(format!(
+                "question {wanted} is no longer open; hint: see the job's page for its outcome"
+            ))
+        })?;
+    let question = question.clone();
+    Ok((job, question, value))
+}
+
+fn fields(job: &Job, question: &Question, principal: &str, other: &str) -> Form {
+    let hint = format!(
+        "Your principal must match {}. If it doesn't, enter the name of the person you act for. The log records that as USER/NAME if you have a token or the node key, and otherwise as unverified.",
+        question.by.join(" or ")
+    );
+    let fields = [
+        Field::hidden("session", &job.session_id),
+        Field::hidden("name", &job.name),
+        Field::hidden("question", question.id.to_string()),
+        Field::line("principal", "Answer as", principal).hint(hint),
+        Field::new("value", "", "", Input::Buttons(VERDICTS)),
+        Field::line("other", "Another answer, as JSON or text", other),
+    ];
+    Form::change("/answer", "Send this answer", fields)
+}
+
 pub(crate) async fn submit(request: Request) -> Result<Redirect> {
-    let id = id(&request)?;
-    let text = match (request.text("value"), request.text("other")) {
+    let problem = match send(&request).await {
+        Ok(redirect) => return Ok(redirect),
+        Err(problem) => problem,
+    };
+    let (principal, other) = (request.text("principal"), request.text("other"));
+    Err(match find(&request).await {
+        Ok((job, question, _)) => problem.with_form(fields(&job, &question, principal, other)),
+        Err(_) => problem,
+    })
+}
+
+async fn send(request: &Request) -> Result<Redirect> {
+    let id = id(request)?;
+    let text = match (request.text("value"), request.text("other").trim()) {
         ("", "") => {
             return Err(Problem::invalid(
-                "the answer is empty, so it was not sent; hint: go back, and enter one",
+                "the answer is empty, so it was not sent; hint: choose Approve or Deny, or enter another answer",
             ));
         }
-        ("", text) | (text, _) => text,
+        ("", text) | (text, "") => text,
+        _ => {
+            return Err(Problem::invalid(
+                "the form has two answers, so neither was sent; hint: choose Send this answer, or clear the other answer first",
+            ));
+        }
     };
     let value = serde_json::from_str(text).unwrap_or_else(|_| Json::from(text));
     // As with `--principal`, the node decides what this name is worth.

@@ -175,13 +175,25 @@ impl IntoResponse for Page {
 pub(crate) struct Problem {
     status: StatusCode,
     message: String,
+    /// The form with the input that has caused the problem.
+    form: Option<Box<Form>>,
 }
 
 impl Problem {
     /// The message may end with `; hint: ` and what to do.
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self { status, message }
+        Self {
+            status,
+            message,
+            form: None,
+        }
+    }
+
+    /// Show a form below the message, so that the user can correct the input.
+    pub fn with_form(mut self, form: Form) -> Self {
+        self.form = Some(Box::new(form));
+        self
     }
 
     pub fn invalid(message: impl Into<String>) -> Self {
@@ -219,6 +231,7 @@ impl IntoResponse for Problem {
         let mut sentences = sentences(&self.message).into_iter().map(Text::plain);
         let cause = sentences.next().map(Block::Note);
         let blocks = cause.into_iter().chain(sentences.map(Block::Text));
+        let blocks = blocks.chain(self.form.map(|form| Block::Form(*form)));
         (self.status, Page::new(title).part("problem", "", blocks)).into_response()
     }
 }

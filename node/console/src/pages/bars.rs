@@ -9,7 +9,7 @@ use crate::html::{Activity, Bar, Block, Lane, Text, Waterfall};
 /// `None` until the job has started.
 pub(super) fn of_job(job: &Job) -> Option<Block> {
     let end_ms = match job.is_open() && job.attempt > 0 {
-        true => jiff::Timestamp::now().as_millisecond().unsigned_abs(),
+        true => snakepit_client::clock::now_ms(),
         false => job.ended_ms,
     };
     let lanes = match job.has_journal() {

@@ -5,7 +5,9 @@ use std::cmp::Reverse;
 use futures_util::future::join_all;
 use snakepit_client::{CallCursor, CallQuery, ListedCall};
 
-use super::{ROWS, UNFINISHED_SEARCH, call, nodes, older_link, removed_history, time_zone};
+use super::{
+    ROWS, UNFINISHED_SEARCH, call, nodes, older_link, removed_history, session_pattern, time_zone,
+};
 use crate::events::{call_link, who};
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text};
 use crate::links::{field, link, session_link};
@@ -20,7 +22,12 @@ const COLUMNS: &[&str] = &[
 ];
 
 pub(crate) async fn page(request: Request) -> Result {
-    let [outcome, tool, session, user] = FILTERS.map(|name| request.text(name));
+    let page = search(&request).await;
+    page.map_err(|problem| problem.with_form(filters(&request)))
+}
+
+async fn search(request: &Request) -> Result {
+    let [outcome, tool, session, user] = FILTERS.map(|name| request.filter(name));
     if !outcome.is_empty() && ListedCall::outcomes().all(|known| known != outcome) {
         return Err(Problem::invalid(format!(
             "outcome is {outcome:.100}; hint: choose one of the outcomes on the Calls page"
@@ -37,25 +44,32 @@ pub(crate) async fn page(request: Request) -> Result {
         to: request.number("to")?,
         skip: usize::try_from(request.number("skip")?).unwrap_or(usize::MAX),
     };
-    let live = live::start(&request, Subject::Cluster).await?;
+    let live = live::start(request, Subject::Cluster).await?;
+    let omitted = "User leaves out lost and cancelled attempts of jobs, which name no caller.";
+    let omitted = (!user.is_empty()).then(|| Block::dim(omitted));
+    let blocks = [filters(request).into(), time_zone()]
+        .into_iter()
+        .chain(omitted)
+        .chain(session_pattern(request));
+    let mut page = Page::new("Calls").part("filters", "", blocks);
+    if from.to == 0 && query.wants_open() {
+        page = page.part("open", "Now", open(request, &query).await?);
+    }
+    if query.wants_ended() {
+        page = page.part("ended", "Ended", ended(request, &query, from).await);
+    }
+    Ok(if from.to == 0 { page.live(live) } else { page })
+}
+
+fn filters(request: &Request) -> Form {
+    let [outcome, tool, session, user] = FILTERS.map(|name| request.filter(name));
     let fields = [
         Field::filter("outcome", "Outcome", outcome, ListedCall::outcomes()),
         Field::line("tool", "Tool", tool),
         Field::line("session", "Session", session),
         Field::line("user", "User", user),
     ];
-    let filters = Form::search("/calls", "Filter", fields).into();
-    let omitted = "User leaves out lost and cancelled attempts of jobs, which name no caller.";
-    let omitted = (!user.is_empty()).then(|| Block::dim(omitted));
-    let blocks = [filters, time_zone()].into_iter().chain(omitted);
-    let mut page = Page::new("Calls").part("filters", "", blocks);
-    if from.to == 0 && query.wants_open() {
-        page = page.part("open", "Now", open(&request, &query).await?);
-    }
-    if query.wants_ended() {
-        page = page.part("ended", "Ended", ended(&request, &query, from).await);
-    }
-    Ok(if from.to == 0 { page.live(live) } else { page })
+    Form::search("/calls", "Filter", fields)
 }
 
 /// The calls that run or wait for a worker, the oldest one first.
@@ -102,7 +116,7 @@ async fn ended(request: &Request, query: &CallQuery, from: CallCursor) -> Vec<Bl
     };
     let step = |label: &str, CallCursor { to, skip }| {
         let (to, skip) = (field(to), field(skip as u64));
-        let filters = FILTERS.map(|name| (name, request.text(name)));
+        let filters = FILTERS.map(|name| (name, request.filter(name)));
         let fields = [&filters[..], &[("to", &*to), ("skip", &*skip)]].concat();
         link(label, "/calls", &fields)
     };

@@ -30,10 +30,15 @@ const COLUMNS: &[&str] = &[
 ];
 
 pub(crate) async fn page(request: Request) -> Result {
-    let filters = [
+    let page = search(&request).await;
+    page.map_err(|problem| problem.with_form(filters(&request)))
+}
+
+async fn search(request: &Request) -> Result {
+    let wanted = [
         "state", "tool", "session", "name", "reason", "since", "until", "user",
     ]
-    .map(|name| (name, request.text(name)));
+    .map(|name| (name, request.filter(name)));
     let [
         (_, state),
         (_, tool),
@@ -41,15 +46,15 @@ pub(crate) async fn page(request: Request) -> Result {
         (_, name),
         (_, reason),
         ..,
-    ] = filters;
-    let after = request.text("after");
-    let live = live::start(&request, Subject::Cluster).await?;
+    ] = wanted;
+    let after = request.filter("after");
+    let live = live::start(request, Subject::Cluster).await?;
     let query = JobQuery {
         session: session.to_owned(),
         states: state.split_whitespace().map(str::to_owned).collect(),
         tool: tool.to_owned(),
         filter: JobFilter {
-            user: request.text("user").to_owned(),
+            user: request.filter("user").to_owned(),
             name: name.to_owned(),
             reason: reason.to_owned(),
             since_ms: request.time_ms("since")?,
@@ -66,7 +71,7 @@ pub(crate) async fn page(request: Request) -> Result {
     let overview = request.overview().await;
     let status = request.quick_client().status().await?;
     let step = |label, after| {
-        let fields = [&filters[..], &[("after", after)]].concat();
+        let fields = [&wanted[..], &[("after", after)]].concat();
         link(label, "/jobs", &fields)
     };
     // A node searches a limited number of jobs, so a short page need not be the last one.
@@ -89,29 +94,40 @@ pub(crate) async fn page(request: Request) -> Result {
         },
         Block::steps(steps),
     ];
-    let states = JobState::ALL.map(JobState::name).into_iter();
-    let fields = [
-        Field::filter("state", "State", state, states.chain(["asking", "blocked"])),
-        Field::line("tool", "Tool", tool),
-        Field::line("session", "Session", session),
-        Field::line("user", "User", request.text("user")),
-        Field::line("name", "Name", name).hint("order-*"),
-        Field::line("reason", "Reason", reason),
-        Field::line("since", "Since", request.text("since")).hint("7d or 2026-11-26"),
-        Field::line("until", "Until", request.text("until")),
-    ];
-    let form = Form::search("/jobs", "Filter", fields);
     let views = vec![
         link("Inbox", "/jobs", &[("state", "asking")]),
         link("Schedules", "/schedules", &[]),
     ];
-    Ok(Page::new("Jobs")
+    let page = Page::new("Jobs")
         .live(live)
         .part("views", "", [Block::Steps(views)])
-        .part("pauses", "", pauses(&status))
-        .part("numbers", "", numbers(&found.tools, &overview))
-        .part("filters", "", [form.into(), time_zone()])
-        .part("jobs", "", list))
+        .part("pauses", "", pauses(&status));
+    let overview = |page: Page| {
+        page.part("numbers", "", numbers(&found.tools, &overview))
+            .part("filters", "", [filters(request).into(), time_zone()])
+    };
+    Ok(match state {
+        // On a phone, the questions must be on the first screen.
+        "asking" => overview(page.part("jobs", "", list)),
+        _ => overview(page).part("jobs", "", list),
+    })
+}
+
+fn filters(request: &Request) -> Form {
+    let states = JobState::ALL.map(JobState::name).into_iter();
+    let states = states.chain(["asking", "blocked"]);
+    let line = |name, label| Field::line(name, label, request.filter(name));
+    let fields = [
+        Field::filter("state", "State", request.filter("state"), states),
+        line("tool", "Tool"),
+        line("session", "Session"),
+        line("user", "User"),
+        line("name", "Name").hint("order-*"),
+        line("reason", "Reason"),
+        line("since", "Since").hint("7d or 2026-11-26"),
+        line("until", "Until"),
+    ];
+    Form::search("/jobs", "Filter", fields)
 }
 
 /// A note if some node starts no jobs.

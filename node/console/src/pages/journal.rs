@@ -131,7 +131,13 @@ pub(super) fn questions(jobs: &[Job]) -> Result<Table> {
             rows.push(vec![
                 Text::link(&job.tool, links::job(&job.session_id, &job.name)),
                 session_link(&job.session_id),
-                Text::plain(cut(&value.to_string(), QUESTION_CHARS)).code(),
+                Text::plain(cut(
+                    &value
+                        .as_str()
+                        .map_or_else(|| value.to_string(), |text| text.replace('\n', " ")),
+                    QUESTION_CHARS,
+                ))
+                .code(),
                 who_may_answer(&question),
                 Text::time(question.deadline_ms),
                 link("Answer", "/answer", &fields).unbroken(),

@@ -5,7 +5,9 @@ use snakepit_evidence::event::EventJson;
 use snakepit_evidence::filter;
 use snakepit_machine::Payload;
 
-use super::{ROWS, UNFINISHED_SEARCH, older_link, removed_history, time_zone, values};
+use super::{
+    ROWS, UNFINISHED_SEARCH, older_link, removed_history, session_pattern, time_zone, values,
+};
 use crate::events;
 use crate::html::{Block, Field, Form, Page, Problem, Result, Text, count};
 use crate::links::{self, field, link};
@@ -28,9 +30,14 @@ const FILTERS: [(&str, &str); 11] = [
 ];
 
 pub(crate) async fn page(request: Request) -> Result {
-    let text = |name| request.text(name).to_owned();
-    let (kind, to) = (request.text("event"), request.number("to")?);
-    let live = live::start(&request, Subject::Log).await?;
+    let page = search(&request).await;
+    page.map_err(|problem| problem.with_form(filters(&request)))
+}
+
+async fn search(request: &Request) -> Result {
+    let text = |name| request.filter(name).to_owned();
+    let (kind, to) = (request.filter("event"), request.number("to")?);
+    let live = live::start(request, Subject::Log).await?;
     let query = EventQuery {
         session: text("session"),
         with_calls: true,
@@ -58,7 +65,7 @@ pub(crate) async fn page(request: Request) -> Result {
     }
     let step = |label: &str, to: u64| {
         let to = field(to);
-        let filters = FILTERS.map(|(name, _)| (name, request.text(name)));
+        let filters = FILTERS.map(|(name, _)| (name, request.filter(name)));
         let fields = [&[("event", kind)], &filters[..], &[("to", &*to)]].concat();
         link(label, "/log", &fields)
     };
@@ -72,10 +79,10 @@ pub(crate) async fn page(request: Request) -> Result {
         0 => "Log".to_owned(),
         to => format!("Log up to event {}", count(to)),
     });
-    let page = page.part("filters", "", [filters(&request).into(), time_zone()]);
-    let mut omissions = omissions(&request, &query.filter);
+    let page = page.part("filters", "", [filters(request).into(), time_zone()]);
+    let mut omissions = omissions(request, &query.filter);
     if next.is_none() {
-        omissions.extend(removed_history(&request, query.filter.since_ms).await);
+        omissions.extend(removed_history(request, query.filter.since_ms).await);
     }
     let page = page.part("omissions", "", omissions);
     let page = page.part("events", "", [table, Block::steps(steps)]);
@@ -84,15 +91,15 @@ pub(crate) async fn page(request: Request) -> Result {
 
 /// Says what a filter leaves out that its user may expect.
 fn omissions(request: &Request, wanted: &EventFilter) -> Vec<Block> {
-    let mut blocks = Vec::new();
+    let mut blocks = Vec::from_iter(session_pattern(request));
     if filter::has_exact_principal(wanted) {
         let name = wanted.principal.as_str();
         let filters = FILTERS.map(|(field, _)| match field {
             "user" => (field, name),
             "principal" => (field, ""),
-            _ => (field, request.text(field)),
+            _ => (field, request.filter(field)),
         });
-        let fields = [&[("event", request.text("event"))], &filters[..]].concat();
+        let fields = [&[("event", request.filter("event"))], &filters[..]].concat();
         let wider = link(format!("Include {name}/…"), "/log", &fields);
         blocks.push(Block::Text(
             Text::dim("Who selects only this exact name. ") + wider,
@@ -110,9 +117,9 @@ fn omissions(request: &Request, wanted: &EventFilter) -> Vec<Block> {
 
 fn filters(request: &Request) -> Form {
     let kinds = Payload::NAMES.iter().copied();
-    let kind = Field::filter("event", "Event", request.text("event"), kinds);
+    let kind = Field::filter("event", "Event", request.filter("event"), kinds);
     let others = FILTERS.map(|(name, label)| {
-        let field = Field::line(name, label, request.text(name));
+        let field = Field::line(name, label, request.filter(name));
         match name {
             "since" | "until" => field.hint("7d or 2026-11-26"),
             _ => field,

@@ -23,6 +23,7 @@ use snakepit_client::Moment;
 use snakepit_evidence::removal;
 
 use crate::html::{Block, Text, count};
+use crate::links::link;
 use crate::request::Request;
 
 /// Maximum number of rows of a table.
@@ -33,6 +34,15 @@ const UNFINISHED_SEARCH: &str = "No matches yet, but the search is not finished.
 /// Names the time zone of a page's times and of its search form. The script replaces it with the browser's.
 fn time_zone() -> Block {
     Block::Text(Text::dim("Times are in ") + Text::plain("UTC").class("zone"))
+}
+
+/// A note for a session filter that looks like a pattern, because filters take exact ids.
+fn session_pattern(request: &Request) -> Option<Block> {
+    let session = request.filter("session");
+    session.contains(['*', '?']).then(|| {
+        let search = link("Find sessions by pattern", "/", &[("search", session)]);
+        Block::Note(Text::plain("Session takes an exact id. ") + search)
+    })
 }
 
 /// The link to the next page of a backward search through the log, which continues at `next`. A search reads a limited

@@ -6,17 +6,18 @@ use snakepit_client::{SessionView, VariableView, ViewSessionRequest};
 use snakepit_evidence::removal;
 
 use super::values::{self, VALUE_CHARS};
-use super::{ROWS, jobs};
+use super::{ROWS, jobs, time_zone};
 use crate::events::{author, through};
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text, Timeline};
 use crate::links::{self, field, link, url};
 use crate::live::{self, Subject};
-use crate::request::{Request, number};
+use crate::request::{Request, number, parse_time_ms};
 
 /// The variables of two moments with the same name.
 type Pair<'a> = (Option<&'a VariableView>, Option<&'a VariableView>);
 
 /// What the address of the page names.
+#[derive(Clone, Copy)]
 struct Address<'a> {
     id: &'a str,
     /// Both moments are positions or times, or empty.
@@ -37,6 +38,16 @@ impl Address<'_> {
         url("/session", &fields)
     }
 
+    fn form(&self) -> Form {
+        let fields = [
+            Field::hidden("id", self.id),
+            Field::line("at", "Point in time", self.at).hint("now, position or time"),
+            Field::line("compare", "Compare with", self.compare).hint("position or time"),
+            Field::line("from", "Start at name", self.from).hint("first variable"),
+        ];
+        Form::search("/session", "Show", fields)
+    }
+
     fn link_at(&self, label: &str, position: u64) -> Text {
         let at = &field(position);
         Text::link(label, Address { at, ..*self }.url())
@@ -50,9 +61,17 @@ pub(crate) async fn page(request: Request) -> Result {
         compare: request.text("compare").trim(),
         from: request.text("from"),
     };
+    let page = show(&request, address).await;
+    page.map_err(|problem| match (address.at, address.compare) {
+        ("", "") => problem,
+        _ => problem.with_form(address.form()),
+    })
+}
+
+async fn show(request: &Request, address: Address<'_>) -> Result {
     let id = address.id;
-    let live = live::start(&request, Subject::Session(id)).await?;
-    let view = view_at(&request, &address, address.at).await?;
+    let live = live::start(request, Subject::Session(id)).await?;
+    let view = view_at(request, &address, address.at).await?;
     if view.last_position == 0 {
         let removals = removal::of_cluster(&request.client).await;
         let problem = removal::of_missing_session(&removals, id);
@@ -63,20 +82,13 @@ pub(crate) async fn page(request: Request) -> Result {
     }
     let other = match address.compare {
         "" => None,
-        moment => Some(view_at(&request, &address, moment).await?),
+        moment => Some(view_at(request, &address, moment).await?),
     };
     // Past states have no jobs.
     let jobs = match view.exists && view.position == view.last_position {
         true => jobs::of_session(&request.client, id).await,
         false => Vec::new(),
     };
-    let moments = [
-        Field::hidden("id", id),
-        Field::line("at", "Point in time", address.at).hint("now, position or time"),
-        Field::line("compare", "Compare with", address.compare).hint("position or time"),
-        Field::line("from", "Start at name", address.from).hint("first variable"),
-    ];
-    let moments = Form::search("/session", "Show", moments);
     let variables = variables(&address, &view, other.as_ref());
     Ok(Page::new(id)
         .above(Text::link("Cluster", "/".into()) + " / Session")
@@ -84,7 +96,7 @@ pub(crate) async fn page(request: Request) -> Result {
         .part("facts", "", [facts(id, &view)])
         .part("slider", "", [timeline(&address, &view)])
         .part("moment", "", moment(&address, &view))
-        .part("moments", "", [moments.into()])
+        .part("moments", "", [address.form().into(), time_zone()])
         .part("variables", "Variables", variables)
         .part("jobs", if jobs.is_empty() { "" } else { "Open jobs" }, jobs))
 }
@@ -92,8 +104,7 @@ pub(crate) async fn page(request: Request) -> Result {
 async fn view_at(request: &Request, address: &Address<'_>, moment: &str) -> Result<SessionView> {
     let (at_position, at_ms) = parse_moment(moment).ok_or_else(|| {
         Problem::invalid(format!(
-            "{moment:.100} is not a valid point in time; hint: use a log position, or a timestamp with a time zone, \
-             such as 2026-12-22T14:05:00Z"
+            "{moment:.100} is not a valid point in time; hint: use a log position, or a time such as 2026-12-22 14:05:00, 2026-12-22, or 10m for ten minutes ago"
         ))
     })?;
     let view = request.client.view_session(ViewSessionRequest {
@@ -115,14 +126,9 @@ fn parse_moment(text: &str) -> Option<(u64, u64)> {
     if let Some(position) = number(text) {
         return Some((position, 0));
     }
-    let time: jiff::Timestamp = text.replace(" UTC", "Z").parse().ok()?;
     // Pages show whole seconds, so a time means the end of its second.
-    let rest_ms = if time.subsec_nanosecond() == 0 {
-        999
-    } else {
-        0
-    };
-    Some((0, u64::try_from(time.as_millisecond()).ok()? + rest_ms))
+    let time_ms = parse_time_ms(text).ok()?;
+    Some((0, time_ms + if time_ms % 1_000 == 0 { 999 } else { 0 }))
 }
 
 fn facts(id: &str, view: &SessionView) -> Block {
@@ -315,7 +321,8 @@ mod tests {
                 "2023-11-14T23:13:20.123+01:00",
                 Some((0, 1_700_000_000_123)),
             ),
-            ("2023-11-14 22:13:20", None),
+            ("2023-11-14 22:13:20", Some((0, 1_700_000_000_999))),
+            ("2023-11-14", Some((0, 1_699_920_000_999))),
             ("-1", None),
         ] {
             assert_eq!(parse_moment(text), expected, "{text}");

@@ -223,7 +223,7 @@ async fn journals<'a>(
 }
 
 fn is_record_expected(entries: &[&HistoryEntry], journals: &BTreeMap<&str, Journal>) -> bool {
-    let now_ms = jiff::Timestamp::now().as_millisecond();
+    let now_ms = snakepit_client::clock::now_ms().cast_signed();
     entries.iter().any(|entry| {
         let journal = journals.get(entry.cause.call_id.as_str());
         journal.is_some_and(|journal| journal.end_position == 0)

@@ -1,9 +1,9 @@
 //! How the continuous backup of a cluster is doing.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use snakepit_client::Client;
+use snakepit_client::{Client, clock};
 use snakepit_machine::wording::split_hint;
 use snakepit_proto::cluster::ArchiveStatus;
 use snakepit_report::format::{counted, human_ms};
@@ -102,8 +102,8 @@ pub(crate) fn without_second_backup(nodes: &[NodeStatus]) -> Option<Warning> {
     let last_ms = statuses(nodes)
         .map(|status| status.second_backup_ms)
         .max()?;
-    let age = (UNIX_EPOCH + Duration::from_millis(last_ms)).elapsed();
-    age.is_ok_and(|age| age > SECOND_BACKUP_AGE_MAX).then(|| Warning {
+    let age = Duration::from_millis(clock::now_ms().saturating_sub(last_ms));
+    (age > SECOND_BACKUP_AGE_MAX).then(|| Warning {
         problem: "nodes have dropped events, and no backup outside the archive is recorded for the last 26 hours".into(),
         hint: "run `snakepit backup DIR` every night, with another place than archive.url".into(),
     })

@@ -82,9 +82,19 @@ impl Context {
         Ok(Client::new(string.endpoints, options)?)
     }
 
-    /// The events in the directory of a stopped node or a backup, or those of the running cluster.
-    pub fn events_in(&self, dir: Option<&Path>) -> Result<LogSource> {
-        dir.map_or_else(|| Ok(LogSource::Cluster(self.client()?)), LogSource::open)
+    /// Like [`Self::client`], for a command that works with relative times or shows ages.
+    pub async fn client_with_clock(&self) -> Result<Client> {
+        let client = self.client()?;
+        client.read_clock().await?;
+        Ok(client)
+    }
+
+    /// The events in the directory of a stopped node or a backup, or those of the running cluster, whose clock this reads.
+    pub async fn events_in(&self, dir: Option<&Path>) -> Result<LogSource> {
+        match dir {
+            Some(dir) => LogSource::open(dir),
+            None => Ok(LogSource::Cluster(self.client_with_clock().await?)),
+        }
     }
 
     /// A handle for membership changes, which wait up to `wait`.

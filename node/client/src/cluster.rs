@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::call::{Retry, Timeout, rpc};
 use crate::error::{Result, rounded};
-use crate::{Client, ClientError, Endpoint, Indexed, retry};
+use crate::{Client, ClientError, Endpoint, Indexed, clock, retry};
 
 /// Timeout for each member when all members are called.
 pub(crate) const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,6 +28,7 @@ impl Client {
     pub async fn status(&self) -> Result<StatusResponse> {
         let request = StatusRequest::default();
         let answer = self.read(request, rpc!(Cluster::status)).await?;
+        clock::record(answer.value.time_ms);
         if !answer.value.members.is_empty() || self.pinned.is_some() {
             return Ok(answer.value);
         }
@@ -58,7 +59,9 @@ impl Client {
         let send = rpc!(Cluster::status);
         let request = StatusRequest::default();
         let answer = self.call(Retry::Probe, Timeout::Attempt, request, send);
-        Ok(answer.await?.value)
+        let status = answer.await?.value;
+        clock::record(status.time_ms);
+        Ok(status)
     }
 
     /// Get the status of whichever node has the address of a member, through the current node. This also works from behind

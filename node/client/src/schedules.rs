@@ -1,7 +1,6 @@
 //! The state of declared schedules. It takes one read for each pool that has any.
 
 use std::collections::BTreeMap;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
 use serde_json::Value as Json;
@@ -125,8 +124,7 @@ impl Client {
             Err(error) => return Err(error),
         };
         let value = |name: String| Some(variables.as_ref()?.get(&name)?.value.clone());
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now_ms = now.unwrap_or_default().as_secs() * 1_000;
+        let now_ms = self.read_clock().await? / 1_000 * 1_000;
         let describe = |(name, schedule): (String, Schedule)| {
             let cursor = value(session::cursor_variable(&name)).unwrap_or_default();
             let cursor: Cursor = serde_json::from_value(cursor).unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Parses the times and durations that people type, in commands and in the console.
 
-use std::str::FromStr as _;
+use std::str::FromStr;
 use std::time::Duration;
 
 use jiff::civil::DateTime;
@@ -19,36 +19,57 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         .map_err(|_| format!("{text:?} is not a duration such as 500ms, 30s, 1h30m or 2d"))
 }
 
-/// Parse a time, and return milliseconds since 1970. A date may have a time and an offset; both are UTC if it has no
-/// offset, as in the output of all commands. A duration such as `10m` is a time before now. `today` and `yesterday` are the
-/// beginnings of these days in UTC.
-pub fn time_ms(text: &str) -> Result<u64, String> {
-    time_before(text, Timestamp::now())
+const DAY_MS: u64 = 86_400_000;
+
+/// A point in time as people type it. Relative ones are resolved later, by the clock of the cluster that they refer to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Time {
+    /// Milliseconds since 1970. A date may have a time and an offset; without an offset it is UTC, as in the output of all
+    /// commands.
+    At(u64),
+    /// A duration such as `10m`, in milliseconds before now.
+    Ago(u64),
+    /// `today` or `yesterday`: the beginning in UTC of the day that was this many days ago.
+    Day(u64),
 }
 
-fn time_before(text: &str, now: Timestamp) -> Result<u64, String> {
-    let in_utc = || {
-        let time = DateTime::from_str(text).ok()?;
-        Some(time.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp())
-    };
-    let ago = || {
-        let is_number = text.parse::<u64>().is_ok();
-        let ago = duration(text).ok().filter(|_| !is_number)?;
-        now.checked_sub(ago).ok()
-    };
-    let day = || {
-        let days_ago = ["today", "yesterday"].iter().position(|day| *day == text)?;
-        let day = now.to_zoned_datetime(TimeZone::UTC).date();
-        let day = day
-            .checked_sub(Span::new().days(i64::try_from(days_ago).ok()?))
-            .ok()?;
-        Some(day.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp())
-    };
-    let time = Timestamp::from_str(text).ok();
-    let time = time.or_else(in_utc).or_else(ago).or_else(day).ok_or_else(|| {
-        format!("{text} is not a time; hint: use 2026-11-26T12:00:00Z, 2026-11-26, today, or 10m for ten minutes ago")
-    })?;
-    u64::try_from(time.as_millisecond()).map_err(|_| format!("{text} is before 1970"))
+impl Time {
+    /// Milliseconds since 1970, if it is `now_ms` now. The result is at least 1, because requests take 0 for no time.
+    pub fn ms(self, now_ms: u64) -> u64 {
+        let time_ms = match self {
+            Self::At(time_ms) => time_ms,
+            Self::Ago(ago_ms) => now_ms.saturating_sub(ago_ms),
+            Self::Day(days) => (now_ms / DAY_MS).saturating_sub(days) * DAY_MS,
+        };
+        time_ms.max(1)
+    }
+}
+
+impl FromStr for Time {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let in_utc = || {
+            let time = DateTime::from_str(text).ok()?;
+            Some(time.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp())
+        };
+        if let Some(time) = Timestamp::from_str(text).ok().or_else(in_utc) {
+            let time_ms = u64::try_from(time.as_millisecond());
+            return time_ms
+                .map(Self::At)
+                .map_err(|_| format!("{text} is before 1970"));
+        }
+        match (text, duration(text)) {
+            ("today", _) => Ok(Self::Day(0)),
+            ("yesterday", _) => Ok(Self::Day(1)),
+            (_, Ok(ago)) if text.parse::<u64>().is_err() => {
+                Ok(Self::Ago(ago.as_millis().try_into().unwrap_or(u64::MAX)))
+            }
+            _ => Err(format!(
+                "{text} is not a time; hint: use 2026-11-26T12:00:00Z, 2026-11-26, today, or 10m for ten minutes ago"
+            )),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -57,10 +78,10 @@ mod tests {
 
     #[test]
     fn relative_times_are_in_the_past() {
-        let now = Timestamp::from_millisecond(1_700_000_000_000).unwrap();
-        assert_eq!(time_before("1h30m", now), Ok(1_699_994_600_000));
-        assert_eq!(time_before("today", now), Ok(1_699_920_000_000));
-        assert_eq!(time_before("yesterday", now), Ok(1_699_833_600_000));
-        assert!(time_before("10", now).is_err(), "the unit is missing");
+        let time_ms = |text: &str| text.parse::<Time>().map(|time| time.ms(1_700_000_000_000));
+        assert_eq!(time_ms("1h30m"), Ok(1_699_994_600_000));
+        assert_eq!(time_ms("today"), Ok(1_699_920_000_000));
+        assert_eq!(time_ms("yesterday"), Ok(1_699_833_600_000));
+        assert!(time_ms("10").is_err(), "the unit is missing");
     }
 }

@@ -2,11 +2,10 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use snakepit_client::{
     Attention, CallCursor, CallQuery, Client, ClientError, EndedAs, JobTotals, ListedCall,
-    ToolTotal,
+    ToolTotal, clock,
 };
 use snakepit_local::check::Checks;
 use snakepit_machine::wording::{split_hint, without_hint};
@@ -26,9 +25,7 @@ const FAILURES_MIN: u64 = 5;
 const FAILURES_PERCENT_MIN: u64 = 10;
 
 pub(super) async fn check(checks: &mut Checks, client: &Client) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now_ms = now.unwrap_or_default().as_millis() as u64;
-    match recent_calls(client, now_ms.saturating_sub(HOUR_MS)).await {
+    match recent_calls(client, clock::now_ms().saturating_sub(HOUR_MS)).await {
         Ok(Some(calls)) => check_calls(checks, &calls),
         Ok(None) => checks.warn(
             TOOLS,

@@ -7,7 +7,7 @@ use snakepit_client::{CallQuery, Client, ClientError, ListedCall};
 use snakepit_evidence::removal;
 use snakepit_report::notes::Progress;
 
-use crate::input::{or_unlimited, time_ms};
+use crate::input::{Time, or_unlimited, time_ms};
 use crate::output::{Cell, Column, Tone, print_note, warn};
 use crate::shared::{removed_history, user_filter};
 use crate::{Context, Error, Result, note};
@@ -27,8 +27,8 @@ pub(crate) struct Args {
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
     user: Option<String>,
     /// Skip calls that finished before this time, such as 2026-11-26T12:00:00Z, or 10m for ten minutes ago
-    #[arg(long, default_value = "1d", value_parser = time_ms, value_name = "TIME")]
-    since: u64,
+    #[arg(long, default_value = "1d", value_name = "TIME")]
+    since: Time,
     /// Maximum number of finished calls to list; 0 for all
     #[arg(long, default_value_t = 50, value_name = "N")]
     limit: usize,
@@ -63,13 +63,13 @@ const LISTED: [&str; 9] = [
 ];
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
-    let client = context.client()?;
+    let client = context.client_with_clock().await?;
     let query = CallQuery {
         tool: args.tool.unwrap_or_default(),
         session: args.session.unwrap_or_default(),
         user: args.user.unwrap_or_default(),
         outcomes: args.outcome,
-        since_ms: args.since,
+        since_ms: time_ms(args.since),
     };
     let mut calls = match query.wants_open() {
         true => open(&client, &query).await?,

@@ -45,7 +45,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let settings = (!args.dry_run).then(|| load_settings(args.config.as_deref()));
     let settings = settings.transpose()?;
-    let (at, scope) = (args.at.map(|at| at.0), args.removal.scope());
+    let (at, scope) = (args.at.map(MomentArg::moment), args.removal.scope());
     let source = OldEvents::open(&args.sources, at, print_note)?;
     let cluster_id = match &settings {
         Some(settings) => settings.node.cluster_id.clone(),

@@ -3,15 +3,15 @@
 use clap::builder::NonEmptyStringValueParser;
 use snakepit_storage::removal::Scope;
 
-use super::time_ms;
+use super::{Time, time_ms};
 
 #[derive(Debug, clap::Args)]
 #[group(id = "removal", multiple = false)]
 pub(crate) struct RemovalArgs {
     /// Remove the events of sessions, calls and global programs that ended before this time, such as 2026-11-26, or 90d for
     /// 90 days ago. It must be at least ten minutes ago. Earlier checkpoints don't match the new log
-    #[arg(long, value_name = "TIME", value_parser = time_ms)]
-    remove_before: Option<u64>,
+    #[arg(long, value_name = "TIME")]
+    remove_before: Option<Time>,
     /// Remove the events and call records of this session, which must have ended at least ten minutes ago; may be repeated
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     remove_session: Vec<String>,
@@ -25,8 +25,8 @@ impl RemovalArgs {
                 self.remove_session.into_iter().collect(),
             ));
         }
-        self.remove_before.map(|before_ms| Scope {
-            before_ms,
+        self.remove_before.map(|before| Scope {
+            before_ms: time_ms(before),
             ..Scope::default()
         })
     }

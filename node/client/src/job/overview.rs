@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::status::since;
 use super::{Job, JobFilter, JobPage, JobQuery, PAGE_MAX};
 use crate::error::Result;
 use crate::{Client, local_user};
@@ -82,7 +81,7 @@ impl Client {
 
     /// Count the jobs that need attention, in all sessions that the caller may use.
     pub async fn job_totals(&self, attention: Attention) -> Result<JobTotals> {
-        let now_ms = since(0);
+        let now_ms = self.read_clock().await?;
         let since_ms = match attention {
             Attention::Failed => now_ms.saturating_sub(Attention::FAILED_HOURS * 3_600_000),
             Attention::Blocked | Attention::Asking => 0,

@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 use snakepit_admin::replay::{self, Comparison, Difference, Replay, Selection};
 use snakepit_report::format::cut;
 
-use crate::input::{duration, time_ms};
+use crate::input::{Time, duration, time_ms};
 use crate::output::difference::{self, is_short};
 use crate::output::{Cell, FAILED, print_note};
 use crate::{Context, Error, Result};
@@ -45,15 +45,15 @@ struct CallOptions {
     #[arg(long, value_name = "TOOL", conflicts_with = "calls")]
     tool: Option<String>,
     /// Replay calls that started at or after this time, such as 2026-11-26T12:00:00Z, or 10m for ten minutes ago
-    #[arg(long, value_name = "TIME", value_parser = time_ms, conflicts_with = "calls")]
-    since: Option<u64>,
+    #[arg(long, value_name = "TIME", conflicts_with = "calls")]
+    since: Option<Time>,
     /// Maximum number of calls to select, newest first
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
 }
 
 pub(super) async fn run(context: &Context, args: &Args) -> Result {
-    let client = context.client()?;
+    let client = context.client_with_clock().await?;
     let replay = Replay {
         pool: args.pool.clone(),
         deadline: args.deadline,
@@ -68,7 +68,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     let selection = Selection {
         session: args.selection.session.clone(),
         tool: args.selection.tool.clone(),
-        since: args.selection.since,
+        since: args.selection.since.map(time_ms),
         limit: args.selection.limit,
     };
     let calls = match args.calls.is_empty() {

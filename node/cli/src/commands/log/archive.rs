@@ -23,7 +23,11 @@ const COLUMNS: &[Column<Segment>] = &[
 ];
 
 pub(super) async fn archive(context: &Context, through: MomentArg) -> Result {
-    let segments = context.client()?.archive_events(through.0).await?;
+    let segments = context
+        .client_with_clock()
+        .await?
+        .archive_events(through.moment())
+        .await?;
     let lines = match (segments.first(), segments.last()) {
         (Some(first), Some(last)) => vec![
             format!(

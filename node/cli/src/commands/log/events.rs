@@ -18,7 +18,7 @@ use super::cursor;
 use super::long_values::{Compared, LongValues};
 use super::printing::{self, Lines};
 use crate::input::signals::stopped;
-use crate::input::time_ms;
+use crate::input::{Time, time_ms};
 use crate::output::{columns, print_note, table};
 use crate::shared::{removed_history, user_filter};
 use crate::{Context, Error, Result, note};
@@ -80,11 +80,11 @@ pub(crate) struct Filters {
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
     /// Only events at or after this time, for example 2026-11-26T12:00:00Z, or 10m for ten minutes ago
-    #[arg(long, value_name = "TIME", value_parser = time_ms)]
-    since: Option<u64>,
+    #[arg(long, value_name = "TIME")]
+    since: Option<Time>,
     /// Only events before this time
-    #[arg(long, value_name = "TIME", value_parser = time_ms)]
-    until: Option<u64>,
+    #[arg(long, value_name = "TIME")]
+    until: Option<Time>,
     /// Only this tool call, and the changes it made
     #[arg(long, value_name = "ID")]
     call: Option<String>,
@@ -106,8 +106,8 @@ impl Filters {
             tool: self.tool.unwrap_or_default(),
             worker: self.worker.unwrap_or_default(),
             node: self.node.unwrap_or_default(),
-            since_ms: self.since.unwrap_or_default(),
-            until_ms: self.until.unwrap_or_default(),
+            since_ms: self.since.map_or(0, time_ms),
+            until_ms: self.until.map_or(0, time_ms),
             call_id: self.call.unwrap_or_default(),
             request_id: self.request.unwrap_or_default(),
             code: self.code.unwrap_or_default(),
@@ -174,7 +174,7 @@ pub(crate) struct Tail {
 }
 
 pub(super) async fn tail(context: &Context, args: Tail) -> Result {
-    let client = context.client()?;
+    let client = context.client_with_clock().await?;
     let mut query = EventQuery {
         limit: args.limit,
         session: args.session.unwrap_or_default(),
@@ -220,7 +220,7 @@ pub(super) async fn tail(context: &Context, args: Tail) -> Result {
 }
 
 pub(super) async fn replay(context: &Context, selection: EventOptions) -> Result {
-    let source = context.events_in(selection.dir.as_deref())?;
+    let source = context.events_in(selection.dir.as_deref()).await?;
     let session = selection.session.clone();
     let mut query = selection.query()?;
     query.with_calls = true;

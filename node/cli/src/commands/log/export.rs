@@ -43,7 +43,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(context: &Context, args: Args) -> Result {
-    let source = context.events_in(args.selection.dir.as_deref())?;
+    let source = context.events_in(args.selection.dir.as_deref()).await?;
     let query = args.selection.clone().query()?;
     write(context, &source, query.clone(), args).await?;
     removed_history::note_search(&source.removals().await, &query);

@@ -40,11 +40,19 @@ pub(crate) struct Table {
 impl Scope {
     async fn at(&self, context: &Context, moment: MomentArg) -> Result<PastState> {
         let source = match self.dir.as_deref() {
-            Some(dir) if is_backup(dir) => LogSource::Backup(backup_at(dir, moment.0, print_note)?),
-            dir => context.events_in(dir)?,
+            Some(dir) if is_backup(dir) => {
+                LogSource::Backup(backup_at(dir, moment.moment(), print_note)?)
+            }
+            dir => context.events_in(dir).await?,
         };
-        let state = state_at(&source, self.session.as_deref(), moment.0, print_note).await?;
-        removed_history::warn_partial(&source.removals().await, &[moment.0]);
+        let state = state_at(
+            &source,
+            self.session.as_deref(),
+            moment.moment(),
+            print_note,
+        )
+        .await?;
+        removed_history::warn_partial(&source.removals().await, &[moment.moment()]);
         Ok(state)
     }
 
@@ -58,9 +66,9 @@ impl Scope {
         if self.session.is_some() || self.dir.as_deref().is_some_and(is_backup) {
             return Ok([self.at(context, from).await?, self.at(context, to).await?]);
         }
-        let source = context.events_in(self.dir.as_deref())?;
-        let states = states_to_compare(&source, [from.0, to.0], print_note).await?;
-        removed_history::warn_partial(&source.removals().await, &[from.0, to.0]);
+        let source = context.events_in(self.dir.as_deref()).await?;
+        let states = states_to_compare(&source, [from.moment(), to.moment()], print_note).await?;
+        removed_history::warn_partial(&source.removals().await, &[from.moment(), to.moment()]);
         Ok(states)
     }
 }

@@ -85,7 +85,9 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     };
     let mut rewrite = None;
     if !args.rewrite_of.is_empty() {
-        let new = context.events_in(args.dir.first().map(PathBuf::as_path))?;
+        let new = context
+            .events_in(args.dir.first().map(PathBuf::as_path))
+            .await?;
         let checked = verify_rewrite(&new, &args.rewrite_of, checkpoint.as_ref(), print_note);
         checkpoint = Some(rewrite.insert(checked.await?).checkpoint.clone());
     }
@@ -96,7 +98,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         }
         false => stopped_nodes(&args.dir, print_note)?,
     };
-    let since = args.since.map(|since| since.0);
+    let since = args.since.map(MomentArg::moment);
     verify_all(&mut nodes, checkpoint.as_ref(), since, print_note).await;
     if let Some(rewrite) = &rewrite {
         nodes.iter_mut().for_each(|node| rewrite.add_to(node));

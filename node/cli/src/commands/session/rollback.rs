@@ -56,11 +56,12 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     let Args { id, at, dry_run } = args;
     // With older data, the commit would undo changes that are not listed.
     let client = context
-        .client()?
+        .client_with_clock()
+        .await?
         .with_consistency(Consistency::Linearizable);
     let session = client.get_session(id).await?.value;
     let now = client.export_session(id).await?.value;
-    let past = client.export_session_at(id, at.0).await?.value;
+    let past = client.export_session_at(id, at.moment()).await?.value;
     let changes = differences(&now, &past)?;
     let steps = steps(&now, &past, &changes)?;
     let rollback = Rollback {

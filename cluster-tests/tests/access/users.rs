@@ -39,15 +39,29 @@ async fn ping(cluster: &Cluster, id: u64, token: &str) -> Result<(), Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_renewal_warns_about_the_tokens_that_it_replaces() {
+async fn a_renewal_inherits_the_lifetime_and_revokes_only_on_request() {
     let cluster = Cluster::start(Spec::nodes(1).encrypted()).await;
-    cluster.token("add shop --role worker --for never");
-    let (renewed, notes) = cluster.succeed(&["user", "renew", "shop"]);
-    assert_ne!(renewed["expires_ms"], 0);
-    assert!(notes.contains("user renew shop --for never"), "{notes}");
-    let (renewed, notes) = cluster.succeed(&["user", "renew", "shop", "--for", "never"]);
+    let first = cluster.token("add shop --for never");
+    let second = cluster.token("renew shop");
+    let refused = cluster
+        .command(&["user", "renew", "shop"])
+        .output()
+        .unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--revoke-old"));
+    for token in [&first, &second] {
+        ping(&cluster, 1, token).await.unwrap();
+    }
+    let (renewed, _) = cluster.succeed(&["user", "renew", "shop", "--revoke-old"]);
     assert_eq!(renewed["expires_ms"], 0);
-    assert!(notes.contains("also revoked"), "{notes}");
+    for token in [&first, &second] {
+        let status = ping(&cluster, 1, token).await.unwrap_err();
+        assert_eq!(status.code(), Code::Unauthenticated);
+    }
+
+    let (added, _) = cluster.succeed(&["user", "add", "guest", "--for", "7d"]);
+    let (renewed, _) = cluster.succeed(&["user", "renew", "guest"]);
+    let [added, renewed] = [added, renewed].map(|user| user["expires_ms"].as_u64().unwrap());
+    assert!((added..added + 3_600_000).contains(&renewed));
 }
 
 #[tokio::test(flavor = "multi_thread")]

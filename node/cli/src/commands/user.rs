@@ -2,10 +2,9 @@
 
 use std::time::Instant;
 
-use jiff::Timestamp;
 use serde_json::json;
 use snakepit_admin::tokens::new_access;
-use snakepit_client::{Job, JobQuery, JobState, PutUserRequest, User};
+use snakepit_client::{Client, Job, JobQuery, JobState, PutUserRequest, User, clock};
 use snakepit_report::format::time;
 use tokio::sync::Mutex;
 
@@ -23,8 +22,9 @@ pub(crate) enum Verb {
         name: String,
         #[command(flatten)]
         rights: Rights,
-        #[command(flatten)]
-        lifetime: Lifetime,
+        /// How long the token is valid, or `never` for a token that does not expire
+        #[arg(long = "for", value_name = "TIME", default_value = "90d", value_parser = lifetime_ms)]
+        lifetime_ms: u64,
     },
     /// List users and when their tokens expire
     Ls,
@@ -32,8 +32,12 @@ pub(crate) enum Verb {
     Renew {
         /// User name
         name: String,
-        #[command(flatten)]
-        lifetime: Lifetime,
+        /// How long the token is valid, or `never` for a token that does not expire [default: as long as the old token]
+        #[arg(long = "for", value_name = "TIME", value_parser = lifetime_ms)]
+        lifetime_ms: Option<u64>,
+        /// Revoke all earlier tokens at once, for example after a leak; this cuts off the clients and workers that use them
+        #[arg(long)]
+        revoke_old: bool,
     },
     /// Change a user's roles or session patterns immediately, without a new token; anything you omit is unchanged
     Set {
@@ -71,13 +75,8 @@ pub(crate) struct Rights {
     sessions: Vec<String>,
 }
 
-/// How long a token works.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Lifetime {
-    /// How long the token is valid, or `never` for a token that does not expire
-    #[arg(long = "for", value_name = "TIME", default_value = "90d", value_parser = lifetime_ms)]
-    ms: u64,
-}
+/// The lifetime that a renewal assumes for a token from before lifetimes were recorded.
+const UNKNOWN_LIFETIME_MS: u64 = 90 * 86_400_000;
 
 /// A time in milliseconds; 0 for `never`.
 fn lifetime_ms(text: &str) -> Result<u64, String> {
@@ -107,13 +106,17 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Add {
             name,
             rights,
-            lifetime,
+            lifetime_ms,
         } => {
             let request = rights.request(name);
-            print_connection_string(context, request, &lifetime).await
+            print_connection_string(context, request, lifetime_ms).await
         }
         Verb::Ls => context.table(COLUMNS, &context.client()?.list_users().await?.users),
-        Verb::Renew { name, lifetime } => renew(context, name, &lifetime).await,
+        Verb::Renew {
+            name,
+            lifetime_ms,
+            revoke_old,
+        } => renew(context, name, lifetime_ms, revoke_old).await,
         Verb::Set { name, rights } => {
             if rights.roles.is_empty() && rights.sessions.is_empty() {
                 return Err(
@@ -121,9 +124,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
                 );
             }
             let client = context.client()?;
-            let users = client.list_users().await?.users;
-            let user = users.into_iter().find(|user| user.name == name);
-            let user = user.ok_or_else(|| failed!("there is no user {name}"))?;
+            let user = find(&client, &name).await?;
             let request = rights.or_those_of(user).request(name.clone());
             let (roles, sessions) = (request.roles.join(", "), sessions_text(&request.sessions));
             client.put_user(request).await?;
@@ -134,36 +135,54 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     }
 }
 
-async fn renew(context: &Context, name: String, lifetime: &Lifetime) -> Result {
-    let users = context.client()?.list_users().await?.users;
+async fn find(client: &Client, name: &str) -> Result<User> {
+    let users = client.list_users().await?.users;
     let user = users.into_iter().find(|user| user.name == name);
+    user.ok_or_else(|| {
+        failed!("there is no user {name}").hint("`snakepit user ls` lists the users")
+    })
+}
+
+async fn renew(
+    context: &Context,
+    name: String,
+    lifetime_ms: Option<u64>,
+    revoke_old: bool,
+) -> Result {
+    let client = context.client_with_clock().await?;
+    let (user, now_ms) = (find(&client, &name).await?, clock::now_ms());
     let request = PutUserRequest {
         name,
         ..Default::default()
     };
-    print_connection_string(context, request, lifetime).await?;
-    let now_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
-    for warning in renewal_warnings(&user.unwrap_or_default(), lifetime, now_ms) {
-        note!("warning: {warning}");
+    if revoke_old {
+        // A user has two tokens, so an expired one between the old and the new token leaves no room for the old one.
+        new_access(&client, request.clone(), 1).await?;
+    } else if let Some(&end_ms) = user
+        .tokens_expire_ms
+        .get(1)
+        .filter(|end_ms| **end_ms > now_ms)
+    {
+        return Err(failed!(
+            "user {} already has two valid tokens, and a third would cut off the clients that use the older one",
+            user.name
+        )
+        .hint(format!(
+            "renew after {}, or revoke both tokens with --revoke-old",
+            time(end_ms)
+        )));
     }
-    Ok(())
+    let lifetime_ms = lifetime_ms.unwrap_or_else(|| inherited_lifetime_ms(&user, now_ms));
+    print_connection_string(context, request, lifetime_ms).await
 }
 
-/// The surprising effects of a renewal on a user with these tokens.
-fn renewal_warnings(user: &User, lifetime: &Lifetime, now_ms: u64) -> Vec<String> {
-    let (name, mut warnings) = (&user.name, Vec::new());
-    if user.tokens_expire_ms.first() == Some(&0) && lifetime.ms > 0 {
-        // Renewing again at once would revoke the token that is in use.
-        warnings.push(format!(
-            "the new token expires, unlike the previous one; for one that doesn't, first switch to this token, and then run `snakepit user renew {name} --for never`"
-        ));
+/// The lifetime of a user's newest token; 0 if it never expires.
+fn inherited_lifetime_ms(user: &User, now_ms: u64) -> u64 {
+    match (user.tokens_expire_ms.first(), user.lifetime_ms) {
+        (None | Some(0), _) => 0,
+        (Some(end_ms), 0) => UNKNOWN_LIFETIME_MS.max(end_ms.saturating_sub(now_ms)),
+        (_, lifetime_ms) => lifetime_ms,
     }
-    if user.tokens_expire_ms.get(1).is_some_and(|ms| *ms > now_ms) {
-        warnings.push(
-            "this renewal has also revoked the token before the previous one, which was still valid; clients and workers that use it are cut off, and their running jobs are interrupted".to_owned(),
-        );
-    }
-    warnings
 }
 
 async fn remove(context: &Context, names: &[String]) -> Result {
@@ -177,7 +196,7 @@ async fn remove(context: &Context, names: &[String]) -> Result {
             let fate = match job.is(JobState::Running) {
                 true => "is still running; stop it with `snakepit job cancel`",
                 false => {
-                    "will be cancelled without any cleanup; to finish it, run `snakepit job cancel` and then `snakepit job retry --skip-risky`"
+                    "will be cancelled without any cleanup; to finish it, run `snakepit job cancel` and then `snakepit job retry`"
                 }
             };
             format!("warning: job {} of this user {fate}", job.id())
@@ -256,11 +275,11 @@ impl Rights {
 async fn print_connection_string(
     context: &Context,
     request: PutUserRequest,
-    lifetime: &Lifetime,
+    lifetime_ms: u64,
 ) -> Result {
     let name = request.name.clone();
     let client = context.client()?;
-    let (connection_string, expires_ms) = new_access(&client, request, lifetime.ms).await?;
+    let (connection_string, expires_ms) = new_access(&client, request, lifetime_ms).await?;
     let end = match expires_ms {
         0 => "never expires".to_owned(),
         ms => format!("expires on {}", end_text(ms)),
@@ -332,25 +351,14 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_warns_if_it_shortens_or_revokes_a_token() {
-        let (shortens, revokes) = ("--for never", "also revoked");
-        for (tokens, ms, expected) in [
-            (&[0][..], 0, &[][..]),
-            (&[0], 5, &[shortens]),
-            (&[200], 5, &[]),
-            (&[0, 100], 0, &[]),
-            (&[200, 101], 5, &[revokes]),
-            (&[0, 101], 5, &[shortens, revokes]),
-        ] {
+    fn a_token_without_a_recorded_lifetime_is_not_shortened() {
+        let days = |count: u64| count * 86_400_000;
+        for (end_ms, expected) in [(0, 0), (days(2), days(90)), (days(401), days(400))] {
             let user = User {
-                tokens_expire_ms: tokens.to_vec(),
+                tokens_expire_ms: vec![end_ms],
                 ..User::default()
             };
-            let warnings = renewal_warnings(&user, &Lifetime { ms }, 100);
-            assert_eq!(warnings.len(), expected.len(), "{tokens:?}: {warnings:?}");
-            for (warning, part) in warnings.iter().zip(expected) {
-                assert!(warning.contains(part), "{tokens:?}: {warning}");
-            }
+            assert_eq!(inherited_lifetime_ms(&user, days(1)), expected);
         }
     }
 

@@ -68,13 +68,15 @@ pub(crate) async fn remove(scope: Scope, request: RemoveUserRequest) -> Reply<Re
 }
 
 pub(crate) async fn list(scope: Scope, _: ListUsersRequest) -> Reply<ListUsersResponse> {
-    let read = scope.read_store(|state, _| Ok(state.rows().users()?));
-    let (index, rows) = read.await?;
+    let read =
+        scope.read_store(|state, _| Ok((state.rows().users()?, state.rows().token_lifetimes()?)));
+    let (index, (rows, lifetimes)) = read.await?;
     let users = rows.iter().map(|(name, row)| User {
         name: name.clone(),
         roles: row.roles.clone(),
         sessions: row.sessions.clone(),
         tokens_expire_ms: row.tokens.iter().map(|token| token.expires_ms).collect(),
+        lifetime_ms: lifetimes.get(name).copied().unwrap_or(0),
     });
     let response = ListUsersResponse {
         users: users.collect(),

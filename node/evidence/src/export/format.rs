@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use snakepit_proto::events::schema::{Content, Type, Wire, shapes};
 
-/// The format that new manifests name. `eighth_format.txt` lists its event fields.
-pub(super) const NAME: &str = "snakepit-export/8";
+/// The format that new manifests name. `ninth_format.txt` lists its event fields.
+pub(super) const NAME: &str = "snakepit-export/9";
 
 const PACKAGE: &str = ".snakepit.events.v1.";
 const EVENT: &str = ".snakepit.events.v1.Event";
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     /// One line per message, with the ranges of its field numbers.
-    const FIELDS: &str = include_str!("eighth_format.txt");
+    const FIELDS: &str = include_str!("ninth_format.txt");
     const ADVICE: &str = "released verifiers would call exports with a new field damaged, so start a new format: \
         replace the list of fields, change `NAME`, and add the name to python/src/snakepit/verify/_forms.py";
 
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn the_fields_of_an_export_format_never_change() {
         let digest = snakepit_proto::hex(&Sha256::digest(FIELDS)[..8]);
-        let released = ("snakepit-export/8", "b45847a6f7c98526");
+        let released = ("snakepit-export/9", "b9ca0c3826819871");
         assert_eq!((NAME, digest.as_str()), released, "{ADVICE}");
     }
 

@@ -9,7 +9,7 @@ from ._change import show_time
 from ._documents import Json
 
 FIRST_FORMAT: Final = "snakepit-export/1"
-FORMATS: Final = tuple(f"snakepit-export/{number}" for number in range(1, 9))
+FORMATS: Final = tuple(f"snakepit-export/{number}" for number in range(1, 10))
 FORMATS_WITH_VALUES: Final = FORMATS[4:]
 FORMATS_WITH_REMOVALS: Final = FORMATS[7:]
 JSONL: Final = "jsonl"

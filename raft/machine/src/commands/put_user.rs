@@ -55,6 +55,8 @@ impl CommandBody for PutUser {
             )
             .into());
         }
+        let records_lifetime =
+            !self.token_hash.is_empty() && context.version.records_token_lifetimes();
         Ok(Decision {
             answer,
             events: vec![Payload::UserPut(stored::UserPut {
@@ -62,6 +64,11 @@ impl CommandBody for PutUser {
                 roles: row.roles,
                 sessions: row.sessions,
                 tokens: row.tokens,
+                lifetime_ms: if records_lifetime {
+                    self.lifetime_ms
+                } else {
+                    0
+                },
             })],
         })
     }

@@ -12,6 +12,12 @@ pub(super) fn put(fold: &mut Fold<'_>, body: &stored::UserPut) -> Result<(), Row
     };
     Arc::make_mut(&mut users).insert(body.name.clone(), row);
     fold.rows.put(RowKey::Users, Row::Users(users));
+    if body.lifetime_ms > 0 {
+        let mut lifetimes = fold.rows.token_lifetimes()?;
+        lifetimes.insert(body.name.clone(), body.lifetime_ms);
+        fold.rows
+            .put(RowKey::TokenLifetimes, Row::TokenLifetimes(lifetimes));
+    }
     Ok(())
 }
 
@@ -21,5 +27,10 @@ pub(super) fn removed(fold: &mut Fold<'_>, name: &str) -> Result<(), RowsError> 
         return Err(fold.invalid_event("its user does not exist"));
     }
     fold.rows.put(RowKey::Users, Row::Users(users));
+    let mut lifetimes = fold.rows.token_lifetimes()?;
+    if lifetimes.remove(name).is_some() {
+        fold.rows
+            .put(RowKey::TokenLifetimes, Row::TokenLifetimes(lifetimes));
+    }
     Ok(())
 }

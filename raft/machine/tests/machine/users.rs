@@ -56,6 +56,7 @@ fn effects(position: u64, answer: Answer, user: Option<UserRow>) -> Effects {
             roles: user.roles,
             sessions: user.sessions,
             tokens: user.tokens,
+            lifetime_ms: 0,
         }),
         None => Payload::UserRemoved(stored::UserRemoved { name: name.clone() }),
     };
@@ -79,6 +80,7 @@ fn effects(position: u64, answer: Answer, user: Option<UserRow>) -> Effects {
 #[test]
 fn users_are_added_renewed_changed_and_removed() {
     let mut machine = Machine::default();
+    machine.version = Some(17);
     let end = T0 + LIFETIME_MS;
     let answer = |expires_ms| Answer::UserPut { expires_ms };
     let ann = PutUser {
@@ -120,6 +122,18 @@ fn users_are_added_renewed_changed_and_removed() {
     machine
         .run(T0, remove())
         .assert_answer(Answer::Done { existed: false });
+    machine.check_replay();
+}
+
+#[test]
+fn the_lifetime_of_a_token_is_kept_until_its_user_is_removed() {
+    let mut machine = Machine::default();
+    for body in [put("client", 1), put("auditor", 0)] {
+        machine.run(T0, Body::PutUser(body)).outcome.unwrap();
+        assert_eq!(machine.rows.token_lifetimes().unwrap()["ann"], LIFETIME_MS);
+    }
+    machine.run(T0, remove()).outcome.unwrap();
+    assert!(machine.rows.token_lifetimes().unwrap().is_empty());
     machine.check_replay();
 }
 

@@ -18,6 +18,7 @@ class Attempt(Protocol):
     attempt: int
     due_ms: int
     idempotency_key: str
+    safe_defaults: bool
 
 
 class StopRequest:
@@ -48,6 +49,18 @@ class StopRequest:
 
 class Running(Protocol):
     """What code inside a call can use."""
+
+    # The id and version of the variables that it has just read, by session and name. See `_assignments`.
+    reads: dict[tuple[str, str], tuple[str, int]]
+
+    @property
+    def is_in_step(self) -> bool:
+        """Whether the calling code is part of a step."""
+        ...
+
+    def step_idempotency_key(self) -> str | None:
+        """The key of the step that the calling code is part of, if that has its own. Only for jobs."""
+        ...
 
     @property
     def session(self) -> object:
@@ -243,6 +256,12 @@ def warn_once(message: str, *, key: str = "") -> None:
     """
     if len(_warned) < 1024 and _warned.setdefault(key or message, mine := object()) is mine:
         logging.getLogger("snakepit.worker").warning("%s", message)
+
+
+def has_safe_defaults() -> bool:
+    """False in a job that began before state machine version 18, which must finish by its original rules."""
+    call = current.get()
+    return call is None or call.job is None or call.job.safe_defaults
 
 
 # Set once this process has begun a job.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from snakepit._client import _assignments
 from snakepit._client._ops import lists, variables
 from snakepit._client._scope import Call, Scope, Steps, or_empty
 from snakepit._proto import snakepit_bridge_pb2 as pb
@@ -45,6 +46,7 @@ def get_many(
         raise not_found(missing)
     result: dict[str, Any] = {}
     for name, found in moment.variables.items():
+        _assignments.note_read(scope.id, name, found)
         if found is None:
             result[name] = default
         elif include_metadata:

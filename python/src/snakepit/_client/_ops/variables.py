@@ -6,6 +6,8 @@ import random
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
+from snakepit._client import _assignments
+from snakepit._client._constraints import check_constraints
 from snakepit._client._lists import Items
 from snakepit._client._ops import lists
 from snakepit._client._scope import (
@@ -43,7 +45,7 @@ HISTORY_PAGE: Final = 100
 
 def variable(scope: Scope, name: str, *, bypass_cache: bool = False) -> Steps[Variable]:
     """Read a variable with its properties."""
-    return (yield from decode(scope, (yield _read(scope, name, bypass_cache=bypass_cache))))
+    return (yield from decode(scope, (yield from _read_and_note(scope, name, bypass_cache=bypass_cache))))
 
 
 def decode(scope: Scope, found: pb.Variable) -> Steps[Variable]:
@@ -54,7 +56,7 @@ def decode(scope: Scope, found: pb.Variable) -> Steps[Variable]:
 def get(scope: Scope, name: str, default: Any = NO_DEFAULT) -> Steps[Any]:
     """The value, or the default if the variable does not exist. Its properties would take much longer."""
     try:
-        found: pb.Variable = yield _read(scope, name)
+        found = yield from _read_and_note(scope, name)
     except VariableNotFoundError:
         if default is NO_DEFAULT:
             raise
@@ -71,6 +73,17 @@ def exists(scope: Scope, name: str) -> Steps[bool]:
     except VariableNotFoundError:
         return False
     return True
+
+
+def _read_and_note(scope: Scope, name: str, *, bypass_cache: bool = False) -> Steps[pb.Variable]:
+    """Read a variable, and make a following assignment conditional."""
+    try:
+        found: pb.Variable = yield _read(scope, name, bypass_cache=bypass_cache)
+    except VariableNotFoundError:
+        _assignments.note_read(scope.id, name, None)
+        raise
+    _assignments.note_read(scope.id, found.name, found)
+    return found
 
 
 def _read(scope: Scope, name: str, *, bypass_cache: bool = False) -> Call[pb.Variable]:
@@ -104,7 +117,13 @@ def set_value(
 
 def put(scope: Scope, name: str, value: Any) -> Steps[int]:
     """Set the value. If the variable does not exist, create one that takes values of all types."""
-    if workflow_body.get() is not None or workflow_step.get() is not None:
+    if (seen := _assignments.precondition(scope.id, name)) is not None:
+        try:
+            return int((yield _set_or_create(scope, name, value, seen)))
+        except Conflict:
+            raise _assignments.conflict(name) from None
+    # A commit is exact even while the cluster has nodes of 0.10.0, but it would take an id for a name.
+    if not name.startswith("var_") or workflow_body.get() is not None or workflow_step.get() is not None:
         return int((yield _set_or_create(scope, name, value)))
     try:
         version: int = yield set_value(scope, name, value)
@@ -169,6 +188,7 @@ def register(
 ) -> Call[Registered]:
     """Create a variable. Its default type is that of the value."""
     encoded, payload = scope.codec.encode(value, type, name=f"variable {name}")
+    check_constraints(type or _codec.type_name(encoded), constraints)
     request = pb.RegisterVariableRequest(
         session_id=scope.id,
         name=name,

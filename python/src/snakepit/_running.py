@@ -110,7 +110,7 @@ class Running(Protocol):
         """Record the result of a generator."""
         ...
 
-    def wait_for(self, scope: Any, name: str, by: str, timeout_ms: int, default: object) -> Any:
+    def wait_for(self, scope: Any, wait: Any) -> Any:
         """The requests of `Session.wait_for`, as `Steps`. Only for jobs."""
         ...
 
@@ -119,7 +119,7 @@ class Running(Protocol):
         ...
 
     def check_subject(self, request: object) -> None:
-        """Warn if a request takes work from a sealed session to one outside its subject."""
+        """Refuse a request that takes sealed values outside their subject, and note what a step reads."""
         ...
 
     def before_request(self) -> None:
@@ -158,7 +158,7 @@ class WorkflowBody(Protocol):
         """Wait for a timer."""
         ...
 
-    def wait_for(self, scope: Any, name: str, by: str, timeout_ms: int, default: object) -> Any:
+    def wait_for(self, scope: Any, wait: Any) -> Any:
         """The call that waits for a signal."""
         ...
 

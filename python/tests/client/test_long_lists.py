@@ -164,9 +164,8 @@ def test_tools(client: snakepit.Client, session: Session) -> None:
     assert client.call("reply", session, keep=15).value == 15
     client.call("count", session)
     assert session.get_many("chat", "count") == {"chat": [*CHAT[6:], "19"], "count": 15}
-    result = client.call("forget", session)
-    assert "list_tools.py" in result.stderr
-    assert "'todo' was changed but not written" in result.stderr
+    with pytest.raises(snakepit.errors.ToolError, match=r"list_tools.py.*'todo' was changed but not written"):
+        client.call("forget", session)
 
 
 def test_a_cancelled_read_of_a_watch_loses_no_update(low_node: LocalCluster, session: Session) -> None:

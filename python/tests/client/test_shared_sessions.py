@@ -13,7 +13,6 @@ import pytest
 
 import snakepit.testing
 from snakepit import AsyncSession, LocalCluster, Transaction, errors
-from snakepit._client import _lost_changes
 
 
 @pytest.fixture(params=["cluster", "memory"])
@@ -41,10 +40,10 @@ def test_variables_take_values_of_all_types(session: Any) -> None:
         session["y"] = 1.5
 
 
-def test_only_an_assignment_outside_of_a_transaction_keeps_a_float(session: Any) -> None:
+def test_an_integer_replaces_a_float(session: Any) -> None:
     session["c"] = 0.0
     session["c"] = 5
-    assert repr(session["c"]) == "5.0"
+    assert repr(session["c"]) == "5"
     session.transact(lambda t: t.update({"c": 6}))
     assert repr(session["c"]) == "6"
 
@@ -161,7 +160,7 @@ def test_update_notices_a_variable_that_was_created_again(session: Any) -> None:
 
 
 def test_a_missing_session_is_no_missing_variable(session: Any) -> None:
-    session.close()
+    session.delete_session()
     for read in (
         lambda t: t.get("x"),
         lambda t: "x" in t,
@@ -172,19 +171,36 @@ def test_a_missing_session_is_no_missing_variable(session: Any) -> None:
             session.transact(read)
 
 
-def test_changes_of_copies_are_reported(session: Any, caplog: pytest.LogCaptureFixture) -> None:
-    _lost_changes._warn.cache_clear()
-    session["map"], session["list"], session["read"] = {"a": [1]}, [1], [math.nan]
-    for _ in range(2):
-        with session.transaction() as t:
-            t.pop("todo", None)
-            t.setdefault("todo", []).append("lost")
-            t.get("map")["a"].append("lost")
-            t["list"] += [2]
-            assert len(t["read"]) == 1
-    assert session.get_many("todo", "map", "list") == {"todo": [], "map": {"a": [1]}, "list": [1, 2, 2]}
-    assert [message.split("'")[1] for message in caplog.messages] == ["todo", "map"]
-    assert all(message.startswith("test_shared_sessions.py:") for message in caplog.messages)
+CHANGES = {
+    "todo": lambda t: t.setdefault("todo", []).append("lost"),
+    "map": lambda t: t.get("map")["a"].append("lost"),
+    "large": lambda t: t["large"].pop(),
+    "list": lambda t: [t["list"].append("lost"), *(t["list"] for _ in range(100))],
+}
+
+
+@pytest.mark.parametrize("name", CHANGES)
+def test_a_changed_copy_fails_before_the_commit(session: Any, name: str) -> None:
+    session["map"], session["list"], session["large"] = {"a": [1]}, [1], ["x" * 100_000]
+
+    def buy(t: Transaction) -> None:
+        t["paid"] = 30
+        CHANGES[name](t)
+
+    with pytest.raises(errors.Invalid, match=rf"test_shared_sessions.py:\d+: the value of variable '{name}'"):
+        session.transact(buy)
+    assert "paid" not in session
+
+
+def test_written_and_unchanged_copies_commit(session: Any) -> None:
+    session["list"], session["chat"], session["read"] = [1], [1], [math.nan]
+    with session.transaction() as t:
+        t["list"] += [2]
+        t["chat"].append("only for the prompt")
+        t.append("chat", 2)
+        t.setdefault("pairs", [(1, 2)])
+        assert len(t["read"]) == 1
+    assert session.get_many("list", "chat") == {"list": [1, 2], "chat": [1, 2]}
 
 
 def test_reads_at_once_hide_no_new_variable(cluster: LocalCluster) -> None:

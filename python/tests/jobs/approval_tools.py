@@ -21,10 +21,10 @@ def note(outside: str, text: str) -> str:
 
 @durable(timeout_s=20)
 async def review(session: AsyncTransaction, outside: str, wait_s: float = 3 * 86400) -> object:
-    session.append("reviews", 1)
     note(outside, "notice")
     if answer := await session.wait_for("approved", by="staff-*", timeout_s=wait_s, default=False):
         note(outside, "refund")
+    session.append("reviews", 1)
     return answer
 
 

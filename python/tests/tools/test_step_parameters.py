@@ -46,7 +46,7 @@ def test_new_parameters(parameters, passed, runs_again, each_call, writes):
         postpone_once()
         return [len(results), session.get("charges", 0)]
 
-    calls = 2 if each_call else 1
+    calls = 1 if each_call is False else 2
     assert result_of(order) == [calls, calls * writes]
     assert runs == [1] * calls + [2] * calls * runs_again
 

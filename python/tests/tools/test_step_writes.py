@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from snakepit import AsyncTransaction, Transaction, current_job, step, testing
-from tests.tools.test_steps import _forget_warnings, postpone_once, result_of  # noqa: F401
+from snakepit import AsyncTransaction, Transaction, current_job, errors, step, testing
+from tests.tools.test_steps import _forget_warnings, marks, postpone_once, result_of  # noqa: F401
 
 
 def test_a_replay_repeats_every_kind_of_operation_once() -> None:
@@ -102,13 +102,19 @@ def test_a_generator_replays_its_operations_between_its_items() -> None:
     assert result_of(run) == [1, "a", 1, "b", "end"]
 
 
-def test_a_step_runs_again_if_a_write_has_no_known_author(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("is_new", [True, False])
+def test_a_write_without_a_known_author_is_never_lost(is_new: bool, marks: dict[int, bool]) -> None:  # noqa: F811
+    marks.update({1: is_new, 2: is_new})
+
     def run(session: Transaction) -> list[str]:
-        step(lambda: threads.submit(session.append, "facts", "secret").result(), name="remember")()
+        # Nobody looks at the thread's exception.
+        step(lambda: bool(threads.submit(session.append, "facts", "a").exception()), name="remember")()
         postpone_once()
         return session["facts"]
 
     with ThreadPoolExecutor() as threads:
-        assert result_of(run) == ["secret"]
-    assert "the step remember may change its tool's transaction from a thread" in caplog.text
-    assert "secret" not in caplog.text
+        if is_new:
+            with pytest.raises(errors.ToolError, match="can't write to its transaction while a step runs"):
+                result_of(run)
+        else:
+            assert result_of(run) == ["a"]

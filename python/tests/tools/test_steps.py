@@ -21,6 +21,7 @@ from pydantic import BaseModel, Field
 
 from snakepit import RetryLater, current_job, durable, errors, set_result, step, testing
 from snakepit._running import _warned
+from snakepit._testing._worker import Worker
 from snakepit._values import _encoding, _snapshots
 from snakepit._values._misfit import MisfitError
 from tests.support.waiting import WAIT_S
@@ -49,22 +50,101 @@ def counted(runs: list[str], **options: Any) -> Callable[[str], int]:
     return step(use, **options)
 
 
+@pytest.fixture
+def marks(monkeypatch: pytest.MonkeyPatch) -> dict[int, bool]:
+    """Maps attempt numbers to `safe_defaults`. With False, an attempt follows the rules of 0.10.0."""
+    marks: dict[int, bool] = {}
+    run = Worker.run
+
+    def run_marked(self: Worker, request: Any, call_id: str, job: Any = None, *rest: Any) -> Any:
+        if job is not None:
+            job.safe_defaults = marks.get(job.attempt, True)
+        return run(self, request, call_id, job, *rest)
+
+    monkeypatch.setattr(Worker, "run", run_marked)
+    return marks
+
+
 @pytest.mark.parametrize(
-    ("each_call", "results", "warnings"), [(True, [1, 2, 3], 0), (False, [1, 2, 1], 0), (None, [1, 2, 1], 1)]
+    ("each_call", "is_new", "results"),
+    [(True, True, [1, 2, 3]), (False, True, [1, 2, 1]), (None, True, [1, 2, 3]), (None, False, [1, 2, 1])],
 )
 def test_a_repeated_call(
-    each_call: bool | None, results: list[int], warnings: int, caplog: pytest.LogCaptureFixture
+    each_call: bool | None, is_new: bool, results: list[int], marks: dict[int, bool]
 ) -> None:
     use = counted(runs := [], each_call=each_call)
+    marks.update({1: is_new, 2: is_new})
 
     def run() -> list[int]:
-        seen = [use(name) for name in ("secret", "fix", "secret")]
+        seen = [use(name) for name in ("a", "b", "a")]
         postpone_once()
         return seen
 
     assert (result_of(run), len(runs)) == (results, max(results))
-    assert caplog.text.count("each_call=True") == warnings
-    assert "secret" not in caplog.text
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_each_call_has_its_own_idempotency_key_in_all_attempts(is_new: bool, marks: dict[int, bool]) -> None:
+    marks.update({1: is_new, 2: is_new})
+    keys: list[str] = []
+
+    def run() -> str:
+        job = current_job()
+
+        @step(each_call=True)
+        def pay() -> None:
+            assert job.idempotency_key == current_job().idempotency_key
+            keys.append(job.idempotency_key)
+            if len(keys) == 2:
+                postpone_once()
+
+        pay()
+        pay()
+        step(pay, name="outer")()
+        return job.idempotency_key
+
+    own = result_of(run)
+    assert (len(keys), keys[1]) == (4, keys[2])
+    assert len({own, *keys}) == (4 if is_new else 1)
+
+
+@pytest.mark.parametrize("options", [{}, {"ignore": ["name"]}])
+def test_a_nested_result_of_an_older_worker_stands_for_one_call(
+    options: dict[str, Any], marks: dict[int, bool]
+) -> None:
+    use = counted(runs := [], **options)
+    marks[1] = False
+
+    @step
+    def outer(number: int) -> list[int]:
+        results = [use("x"), use("y")]
+        postpone_once()
+        return results
+
+    def run() -> list[list[int]]:
+        return [outer(1), outer(2)]
+
+    assert (result_of(run), len(runs)) == ([[1, 2], [3, 4]], 4)
+
+
+def test_a_nested_step_can_begin_to_share_its_results() -> None:
+    runs: list[str] = []
+
+    @step
+    def outer() -> None:
+        counted(runs, each_call=None if current_job().attempt == 1 else False)("x")
+        postpone_once()
+
+    result_of(outer)
+    assert runs == ["x"]
+
+
+def test_a_step_cannot_set_the_result() -> None:
+    def run() -> None:
+        step(lambda: set_result(1), name="answer")()
+
+    with pytest.raises(errors.ToolError, match="the step answer can't use set_result"):
+        result_of(run)
 
 
 def test_nested_and_failed_calls_do_not_renumber_the_others() -> None:
@@ -289,7 +369,7 @@ def test_only_a_step_without_each_call_converts_its_result() -> None:
     assert step(lambda: Frozen((1,)), name="as before")() == {"value": [1]}
 
 
-def test_an_async_generator_sets_its_result(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_async_generator_sets_its_result() -> None:
     @durable
     async def answer() -> Any:
         set_result({"text": "Hi"})
@@ -297,9 +377,8 @@ def test_an_async_generator_sets_its_result(caplog: pytest.LogCaptureFixture) ->
 
     with testing.connect([answer]) as client:
         assert client.call("answer").value == {"text": "Hi"}
-        assert not caplog.text
-        assert [list(client.stream("answer")) for _ in range(2)] == [["Hi"]] * 2
-    assert caplog.text.count("the stream of the durable tool answer is no job") == 1
+        stream = client.stream("answer")
+        assert (list(stream), stream.result) == (["Hi"], {"text": "Hi"})
 
 
 @pytest.mark.parametrize("name", ["speak", "speak_sync"])

@@ -126,8 +126,8 @@ def test_another_writer_does_not_turn_an_answer_into_text(session, tmp_path, bef
 
 
 def test_cleanup_may_write_during_a_suspension_and_runs_no_error_handler(client, session, tmp_path):
-    session.submit("clean_up", outside=str(tmp_path))
-    client.run_jobs()
+    with pytest.raises(errors.ToolError, match="would repeat its writes"):
+        session.submit("clean_up", outside=str(tmp_path)).result()
     assert (sorted(session), list(tmp_path.iterdir())) == (["shielded", "unlocked"], [])
 
 

@@ -29,7 +29,8 @@ def one() -> int:
         ("def NAME(text): ran.append(1)", False, "requires arguments"),
         ("import json as NAME", False, ""),
         (f"def NAME(): ran.append(1)\nNAME.__module__ = {__name__!r}", True, ""),
-        ("def NAME(): ran.append(1)\nNAME.__module__ = 'pytest'", True, "from the library pytest"),
+        ("def NAME(): ran.append(1)\nNAME.__module__ = 'pytest'", False, "from the library pytest"),
+        ("def NAME(): ran.append(1)\nNAME.__module__ = one.__module__ = 'pytest'", True, ""),
     ],
 )
 def test_hooks_of_a_module(

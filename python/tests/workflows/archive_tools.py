@@ -58,13 +58,17 @@ def perform(session: Session, kind: str, number: int, file: str) -> Any:
             )
 
 
-def run(session: Session, program: list[str], file: str) -> list[Any]:
+def run(session: Session, program: list[str], file: str, *, is_workflow: bool = False) -> list[Any]:
+    def put(number: int) -> None:
+        session.put("reached", number)
+
+    reach = put if is_workflow else step(put)
     for number, kind in enumerate(program):
         if kind == "child":
             session.submit("child", number=number, job_name=f"child-{number}")
     results = []
     for number, kind in enumerate(program):
-        session.put("reached", number)
+        reach(number)
         try:
             results.append(perform(session, kind, number, file))
         except Exception as error:
@@ -75,7 +79,7 @@ def run(session: Session, program: list[str], file: str) -> list[Any]:
 
 @workflow
 def as_workflow(session: Session, program: list[str], file: str) -> list[Any]:
-    return run(session, program, file)
+    return run(session, program, file, is_workflow=True)
 
 
 @durable(idempotent=True)

@@ -21,6 +21,7 @@ import tenacity
 
 from snakepit import Session, Transaction, current_job, durable, step, tool, workflow
 from snakepit._running import workflow_body
+from snakepit.errors import Refused
 from snakepit.worker._workflows import _mistakes
 from tests.workflows import test_guards
 from tests.workflows.test_guards import done
@@ -67,8 +68,7 @@ MISTAKES = {
     "ids in a step": lambda: Ticket().id,
     "another value": lambda: Order().id,
     "calls format_exc": lambda: traceback.format_exc()[-100:],
-    "the tool charge": lambda: [charge()],
-    "idempotency_key": lambda: current_job().idempotency_key,
+    "the tool unlock": lambda: [unlock()],
 }
 
 
@@ -87,6 +87,39 @@ def test_a_mistake_is_shown_once_with_its_line(start, text):
     [shown] = warnings_of(lambda: start(run))
     assert text in str(shown.message)
     assert (shown.filename, shown.lineno) == (__file__, MISTAKES[text].__code__.co_firstlineno)
+
+
+@durable
+async def charge_async():
+    done.append("charge")
+
+
+@pytest.mark.parametrize(
+    ("mistake", "reason"),
+    [
+        (charge, "calls the durable tool charge as a function"),
+        (charge_async, "calls the durable tool charge_async as a function"),
+        (
+            lambda: step(done.append, name="bill")(current_job().idempotency_key),
+            "reads the job's idempotency_key",
+        ),
+    ],
+)
+def test_a_mistake_that_doubles_or_skips_a_payment_blocks_the_job(start, mistake, reason):
+    async def run():
+        await mistake()
+
+    with pytest.raises(Refused, match=reason):
+        start(run).result()
+    assert not done
+
+
+def test_a_step_gets_its_own_key_from_the_workflows_job(start):
+    def run():
+        job = current_job()
+        return [step(lambda: job.idempotency_key, name="bill")() for _ in range(2)]
+
+    assert len(set(start(run).result())) == 2
 
 
 def test_async_tools_are_found_in_tasks_too(start):
@@ -116,6 +149,7 @@ def test_steps_libraries_and_seeded_generators_are_no_mistakes(start):
     def run(session: Session):
         part()
         step(unlock)()
+        step(charge)()
         session.transact(reserve)
         logging.getLogger(__name__).warning("in %s", current_job())
         tenacity.Retrying()(int, "1")

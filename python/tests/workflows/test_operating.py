@@ -31,7 +31,6 @@ def order(session: Session, path: str, approvers: int = 0):
     charge(path, {amount})
     if approvers:
         return session.ask({amount}, by=[f"staff-{{n}}" for n in range(approvers)], timeout_s=3600).by
-    session.add("orders")
     return session.wait_for("go", timeout_s=3600)
 """
 
@@ -80,7 +79,6 @@ def shop(tmp_path):
 def test_a_deploy_blocks_a_job_and_a_rollback_resumes_it(shop, old, new, reason):
     shop.deployer.deploy(old)
     job = shop.order()
-    assert ("use @workflow" in job.status().reason) == ("@durable" in old["app.py"])
     shop.deployer.deploy(new)
     shop.session["go"] = 7
     with pytest.raises(Refused, match=reason):

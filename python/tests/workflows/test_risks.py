@@ -3,7 +3,7 @@
 import pytest
 
 from snakepit import testing
-from snakepit.errors import Refused
+from snakepit.errors import Invalid, Refused, ToolError
 from tests.jobs.nodes import running
 from tests.support.waiting import WAIT_S, wait_until
 from tests.workflows import family_tools
@@ -102,7 +102,7 @@ def test_a_serial_job_and_its_children_are_superseded_once_a_later_one_has_begun
     wait_until(lambda: shop.settle()["failed"] == 4)
     assert risks(shop) == expected
     # What b has recorded may be outdated now.
-    shop.session.job("a").retry()
+    shop.session.job("a").retry(force=True)
     wait_until(lambda: shop.settle()["failed"] == 4)
     assert sorted(risks(shop)) == ["a", "a.0", "b", "b.0"]
 
@@ -124,7 +124,7 @@ def test_a_job_that_has_started_is_risky_unless_it_is_repeatable(shop):
         shop.submit("pay_both", "declared", idempotent=True)
     shop.submit("pay_both", "unstarted", delay_s=3600).cancel()
     shop.client.pause_jobs()
-    shop.session.job("plain").retry().cancel()
+    shop.session.job("plain").retry(force=True).cancel()
     shop.client.resume_jobs()
     found = risks(shop, state=["failed", "cancelled"])
     assert found == {"plain": "it has started, and isn't declared safe to repeat"}
@@ -138,13 +138,27 @@ def test_a_parent_can_move_on_after_a_signal(shop):
     assert "moved on" in risks(shop)["a.0.0"]
 
 
-def test_a_single_retry_is_refused_or_warns(shop, caplog):
+@pytest.mark.parametrize("force", [{"force": True}, {"skip_risky": False}], ids=str)
+def test_a_risky_retry_needs_force(shop, force):
     after_outage(shop, ["fallback", CHILD])
     child = shop.session.job("a.0.0")
-    with pytest.raises(Refused, match=r"its parent a@\S+ has seen its outcome"):
-        child.retry(skip_risky=True)
-    child.retry().result(WAIT_S)
-    assert "has seen its outcome" in caplog.text
+    for options in ({}, {"skip_risky": True}):
+        with pytest.raises(Refused, match=r"its parent a@\S+ has seen its outcome"):
+            child.retry(**options)
+    with pytest.raises(Invalid, match="contradicts"):
+        child.retry(force=True, skip_risky=True)
+    assert child.status().state == "failed"
+    child.retry(**force).result(WAIT_S)
+
+
+def test_a_bulk_retry_raises_after_skipping_a_risky_job(shop):
+    with shop.fault("down-ship"):
+        risky = shop.submit("pay_both", "plain")
+        safe = shop.submit("family", "safe", program=SHIP)
+    with pytest.raises(Refused, match="1 of the 2 selected jobs were changed") as raised:
+        shop.client.retry_jobs(session=shop.session)
+    safe.result(WAIT_S)
+    assert (raised.value.job_id, shop.done("charge")) == (risky.id, ["plain"])
 
 
 def test_a_parent_that_is_cancelled_or_replaced_needs_no_child(shop):
@@ -212,7 +226,7 @@ def test_a_rerun_names_a_signal_that_may_have_approved_an_earlier_result(shop):
 def test_a_child_belongs_to_a_rerun_only_once_that_has_submitted_it_again(shop):
     parent = after_outage(shop, ["seq", CHARGE, DETACHED])
     with shop.fault("down-charge"):
-        parent.retry(from_step="charge")
+        parent.retry(from_step="charge", force=True)
     assert risks(shop) == {"a.1.0": "its parent a was rerun without it"}
     parent.retry().result(WAIT_S)
     assert risks(shop) == {}
@@ -243,12 +257,9 @@ def test_a_plain_retry_renews_an_expired_timeout(nodes, tmp_path):
     assert shop.done("charge") == shop.done("ship") == ["a"]
 
 
-def test_a_workflow_is_warned_that_its_submit_keeps_its_principal(tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("snakepit._running._warned", {})
+def test_a_workflow_cannot_submit_for_another_principal(tmp_path):
     with testing.connect(family_tools) as client:
         shop = Shop(client, tmp_path)
-        shop.submit("family", "a", program=CHILD).result()
-        assert "principal" not in caplog.text
-        job = shop.submit("on_behalf", "b")
-        assert shop.session.job("bill").status().principal == job.status().principal
-    assert "the principal of their submit is ignored" in caplog.text
+        with pytest.raises(ToolError, match="jobs act for its own principal"):
+            shop.submit("on_behalf", "b").result()
+        assert "bill" not in [job.name for job in shop.session.jobs()]

@@ -101,7 +101,7 @@ class Draft:
         # Whether this process has sent the commit, so that its jobs may exist.
         self.is_sent = False
         self.observer: Observer | None = None
-        # Created when a list or a map is handed out.
+        # Created when a mutable value is handed out.
         self._copies: _lost_changes.Copies | None = None
 
     @property
@@ -205,12 +205,8 @@ class Draft:
         return value
 
     def _watch(self, name: str, copy: Any, variable: pb.Variable | None, written: Written) -> None:
-        if type(copy) not in (list, dict):
-            return
-        stored = None if variable is None or written.deleted else variable.value
-        source = written.value[0] if written.value else stored
-        if source is None or len(source.value) <= _lost_changes.VALUE_BYTES_MAX:
-            self._copies = self._copies or _lost_changes.Copies()
+        if _lost_changes.is_mutable(copy):
+            self._copies = self._copies or _lost_changes.Copies(self._scope.codec)
             self._copies.watch(name, copy, partial(self._current, name, variable, written), _place())
 
     def _current(self, name: str, variable: pb.Variable | None, written: Written) -> Any:
@@ -380,10 +376,10 @@ class Draft:
             )
         self._snapshot.before_other_request()
 
-    def warn_of_lost_changes(self) -> None:
-        """Report the lists and maps that the program has changed, but not written."""
+    def refuse_lost_changes(self) -> None:
+        """Raise Invalid if the program has changed a value in place, but not written it."""
         if self._copies is not None:
-            self._copies.warn()
+            self._copies.check()
 
     def changes(self) -> list[tuple[str, Written]]:
         """The changes by name."""

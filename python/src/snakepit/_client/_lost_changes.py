@@ -1,58 +1,71 @@
-"""Notices that a program has changed a list or map that a transaction gave it, and has not written it."""
+"""Fails a transaction that has changed a value in place without writing it, because reads return copies."""
 
 from __future__ import annotations
 
 import contextlib
+from collections import deque
 from collections.abc import Callable
-from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from snakepit import _running
+from snakepit._running import has_safe_defaults
+from snakepit._values._codec import Codec
+from snakepit.errors import Invalid
 
-# Each watched value is decoded a second time, so only the first small ones are watched.
-_VALUES_MAX: Final = 64
-VALUE_BYTES_MAX: Final = 64 << 10
+# A loop may read one variable any number of times. Its older copies are compared early, and then released.
+_COPIES_PER_VARIABLE_MAX: Final = 16
+
+
+class _Copy(NamedTuple):
+    value: Any
+    original: Callable[[], Any]
+    place: str
+
+
+def is_mutable(value: object) -> bool:
+    """Whether a program can change a variable's value in place."""
+    return type(value) in (list, dict) or hasattr(type(value), "__array_interface__")
 
 
 class Copies:
     """The copies that one attempt of a transaction has handed out."""
 
-    __slots__ = ("_copies",)
+    __slots__ = ("_codec", "_copies")
 
-    def __init__(self) -> None:
-        self._copies: list[tuple[str, Any, Callable[[], Any], str]] = []
+    def __init__(self, codec: Codec) -> None:
+        self._codec = codec
+        self._copies: dict[str, deque[_Copy]] = {}
 
     def watch(self, name: str, copy: Any, original: Callable[[], Any], place: str) -> None:
         """Keep a copy that the line `place` gets. `original` makes another one."""
-        if len(self._copies) < _VALUES_MAX:
-            self._copies.append((name, copy, original, place))
+        copies = self._copies.setdefault(name, deque())
+        copies.append(_Copy(copy, original, place))
+        if len(copies) > _COPIES_PER_VARIABLE_MAX:
+            del copies[1 if self._has_changed(copies[0]) else 0]
 
     def forget(self, name: str) -> None:
         """Stop watching a variable, because the program has written it."""
-        if self._copies:
-            self._copies = [copy for copy in self._copies if copy[0] != name]
+        self._copies.pop(name, None)
 
-    def warn(self) -> None:
-        """Report each copy that was changed."""
-        for name, copy, original, place in self._copies:
-            # The program may have added objects that cannot be compared.
-            with contextlib.suppress(Exception):
-                if copy == original():
-                    continue
-            _warn(name, place)
+    def check(self) -> None:
+        """Raise Invalid if a copy was changed."""
+        if not has_safe_defaults():
+            return
+        for name, copies in self._copies.items():
+            for copy in filter(self._has_changed, copies):
+                raise Invalid(
+                    f"{copy.place}: the value of variable {name!r} was changed but not written, because each "
+                    "read returns a copy; nothing was committed",
+                    hint="assign it to the variable, or use session.append; if you don't want to store the "
+                    "change, make it on your own copy, as in list(…)",
+                )
 
-
-# With the cache, a line that runs again and again is reported once.
-@lru_cache(maxsize=256)
-def _warn(name: str, place: str) -> None:
-    text = (
-        f"{place}: the value of variable {name!r} was changed but not written, because each read returns a "
-        "copy; hint: assign it to the variable, or use append"
-    )
-    if (call := _running.current.get()) is not None:
-        call.write("stderr", f"{text}\n")
-        return
-    import logging
-
-    # This is no `warnings.warn`, which ends programs that treat warnings as errors.
-    logging.getLogger("snakepit.transaction").warning(text)
+    def _has_changed(self, copy: _Copy) -> bool:
+        original = copy.original()
+        # The program may have added objects that can't be compared or encoded.
+        with contextlib.suppress(Exception):
+            if (copy.value == original) is True:
+                return False
+        with contextlib.suppress(Exception):
+            # NaN and arrays are equal only in their encoded form.
+            return self._codec.encode(copy.value) != self._codec.encode(original)
+        return True

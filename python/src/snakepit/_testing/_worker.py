@@ -107,6 +107,7 @@ class Worker:
             invocation = self._invocation(request, call_id, job)
             if job is not None:
                 self._attempt, invocation.stop_request = invocation, stop
+                invocation.steps.skips_backoff = True
                 self._node.begin_run(invocation)
             try:
                 result = self._commit(invocation, self._run_with_output(invocation))
@@ -225,7 +226,7 @@ class Worker:
                 raise
             except errors.SnakepitError as error:
                 result = _outcome.exception_result(invocation.sequence, error, 0)
-                result.error.no_retry = isinstance(error, errors.Invalid)
+                result.error.no_retry = isinstance(error, errors.Invalid | errors.Denied)
         return result
 
     def _invocation(

@@ -6,7 +6,7 @@ import uuid
 from typing import Final
 
 from snakepit._running import workflow_body
-from snakepit._tools._durable import current_job
+from snakepit._tools._durable import current_job, shared_key
 
 INTERRUPTED: Final = "The tool call was interrupted. It may or may not have taken effect."
 
@@ -15,8 +15,7 @@ def turn_key() -> str:
     """A key that all attempts of the current job share. Outside a job, every turn is new."""
     if (body := workflow_body.get()) is not None:
         body.refuse("a workflow can't record a chat turn", "run the turn in a @durable tool, and submit that")
-    job = current_job(default=None)
-    return job.idempotency_key if job else uuid.uuid4().hex
+    return shared_key() if current_job(default=None) else uuid.uuid4().hex
 
 
 def is_stopped() -> bool:

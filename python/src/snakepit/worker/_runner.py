@@ -16,11 +16,12 @@ from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._running import current, runs_jobs, workflow_hosts
 from snakepit._tools import _table_changes
 from snakepit._tools._callables import take_places
+from snakepit._tools._direct_calls import unguarded
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _trace_context
 from snakepit._values import _encoding, _table_types, _tool_errors
 from snakepit.errors import Exhausted, Invalid
-from snakepit.worker._calls import _failure_log, _outcome, _subjects
+from snakepit.worker._calls import _failure_log, _outcome
 from snakepit.worker._calls._callbacks import Callbacks
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._calls._telemetry import Telemetry
@@ -106,8 +107,6 @@ class Runner:
         return self._end(invocation, chain, result, start_ns)
 
     def _run_with_instance(self, invocation: Invocation, context: Any) -> Any:
-        if _subjects.may_have_warning(invocation):
-            self._callbacks.session(invocation)._sender.run(_subjects.load_warning(invocation))
         is_new = self._instances.shared is None
         start_ns = ready_ns = time.perf_counter_ns()
         instance = self._host.new_instance() if is_new else self._instances.shared
@@ -189,8 +188,6 @@ class Runner:
         return self._end(invocation, chain, result, start_ns)
 
     async def _run_with_instance_async(self, invocation: Invocation, context: Any) -> Any:
-        if _subjects.may_have_warning(invocation):
-            await self._callbacks.async_session(invocation)._sender.run(_subjects.load_warning(invocation))
         is_new = self._instances.shared is None
         start_ns = ready_ns = time.perf_counter_ns()
         instance = self._host.new_instance() if is_new else self._instances.shared
@@ -256,12 +253,15 @@ class Runner:
 
     def _end(self, invocation: Invocation, chain: Chain | None, result: Result, start_ns: int) -> Result:
         invocation.thread = 0
-        if invocation.job is not None and invocation.steps.wait and invocation.stop_reason is None:
-            result = Result(
-                sequence=result.sequence,
-                error=invocation.steps.wait,
-                execution_time_us=result.execution_time_us,
-            )
+        if invocation.job is not None and invocation.stop_reason is None:
+            if (refusal := _hazards.refusal(invocation)) is not None:
+                result = _exception_result(invocation, refusal, start_ns)
+            elif invocation.steps.wait:
+                result = Result(
+                    sequence=result.sequence,
+                    error=invocation.steps.wait,
+                    execution_time_us=result.execution_time_us,
+                )
         if invocation.draft is not None:
             if invocation.sent is not None:
                 result = _atomic.add_reads(result, invocation.draft, invocation.sent, self._bytes_max)
@@ -311,7 +311,7 @@ class Runner:
         if entry.session_parameter is not None:
             arguments[entry.session_parameter] = _session_of(invocation)
         # Use the instance, so that static and class methods are bound correctly.
-        function = getattr(instance, entry.attribute) if self._host.is_class else entry.function
+        function = unguarded(getattr(instance, entry.attribute) if self._host.is_class else entry.function)
         try:
             if entry.places:
                 return function(*take_places(arguments, entry.places), **arguments)

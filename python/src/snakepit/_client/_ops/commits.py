@@ -40,7 +40,7 @@ class Attempts:
 def commit(draft: Draft) -> Steps[None]:
     """Write all changes of a transaction, or raise Conflict."""
     request = draft.request()
-    draft.warn_of_lost_changes()
+    draft.refuse_lost_changes()
     if request is not None:
         draft.is_sent = True
         try:

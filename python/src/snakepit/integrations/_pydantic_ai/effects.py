@@ -18,7 +18,7 @@ import pydantic_ai as ai
 from pydantic_ai import _utils
 from pydantic_ai.messages import CapabilityEvent, CustomEvent, EnqueuedMessagesEvent
 
-from snakepit._tools._durable import current_job
+from snakepit._tools._durable import shared_key
 from snakepit.integrations._extras import is_older
 from snakepit.integrations._pydantic_ai.deps import Change, Tracker, warn_of_unstored
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
@@ -63,7 +63,7 @@ class Ledger:
     """Attributes the changes of one run to its steps. Of parallel steps, the next one to finish gets them."""
 
     def __init__(self, ctx: ai.RunContext[Any]) -> None:
-        self.deps = Tracker(ctx.deps, current_job().idempotency_key)
+        self.deps = Tracker(ctx.deps, shared_key())
         self._usage = ai.RunUsage()
         self._enqueued: set[str] = set()
         self._running = 0

@@ -18,7 +18,7 @@ from pydantic_ai.models import ModelRequestContext
 
 from snakepit._client._aio_session import AsyncSession
 from snakepit._client._draft import Draft
-from snakepit._tools._durable import current_job, mark_final
+from snakepit._tools._durable import current_job, mark_final, shared_key
 from snakepit.errors import SnakepitError
 from snakepit.integrations import _large_values
 from snakepit.integrations._parts import is_too_large
@@ -62,7 +62,7 @@ class Checkpoints:
                 results = None
             if self.own and not new and not results:
                 return
-            checkpoint = Checkpoint(job=job.id, key=job.idempotency_key, end=end, new=new)
+            checkpoint = Checkpoint(job=job.id, key=shared_key(), end=end, new=new)
             if results:
                 checkpoint["results"] = dict(results)
             # A stop can interrupt the write, and then commits what this list has.

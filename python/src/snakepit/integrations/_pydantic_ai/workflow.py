@@ -16,7 +16,7 @@ import pydantic_ai as ai
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.models import Model
 
-from snakepit._tools._durable import current_job, mark_final
+from snakepit._tools._durable import mark_final, shared_key
 from snakepit.integrations._pydantic_ai import effects, events, outcomes, results, runs, telemetry
 from snakepit.integrations._pydantic_ai.deps import Tracker
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
@@ -170,7 +170,7 @@ async def _run_code(
 
     If it changes `deps`, the job blocks only after the step is recorded, so that its effect isn't repeated.
     """
-    deps = Tracker(ctx.deps, current_job().idempotency_key)
+    deps = Tracker(ctx.deps, shared_key())
     changed: list[str] = []
     has_run = False
 

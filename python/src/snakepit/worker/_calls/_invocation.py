@@ -13,13 +13,14 @@ from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
 from snakepit._client._workflow_transport import WorkflowTransport
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
-from snakepit._running import StopRequest, Stream
+from snakepit._running import StopRequest, Stream, workflow_step
+from snakepit._signals import SignalWait
 from snakepit._transport import _trace_context
 from snakepit._transport._methods import AsyncTransport, Metadata, Method, Transport
 from snakepit.telemetry import Sink
 from snakepit.worker._calls import _subjects, _waits
 from snakepit.worker._calls._callbacks import Callbacks
-from snakepit.worker._calls._step_runs import StepRuns
+from snakepit.worker._calls._step_runs import StepRuns, enclosing_steps
 from snakepit.worker._calls._write_guard import AsyncWriteGuard, WriteGuard
 from snakepit.worker._host._entries import Entry
 from snakepit.worker._runtime._output import SEALED_PREFIX, CallOutput
@@ -65,6 +66,7 @@ class Invocation:
         "is_leaving",
         "item_count",
         "output",
+        "reads",
         "received",
         "rejected_arguments",
         "requested_stop",
@@ -134,6 +136,7 @@ class Invocation:
         # What an atomic tool can read without a request, until it ends.
         self.sent: Sent | None = None
         self.secrets: set[str] = set()
+        self.reads: dict[tuple[str, str], tuple[str, int]] = {}
         # Created for the first printed text.
         self.output: CallOutput | None = None
 
@@ -146,6 +149,16 @@ class Invocation:
     def is_sealed(self) -> bool:
         """Whether the call's session is sealed."""
         return self.call.session_id.startswith(SEALED_PREFIX)
+
+    @property
+    def is_in_step(self) -> bool:
+        """Whether the calling code is part of a step."""
+        return workflow_step.get() is not None or any(enclosing_steps())
+
+    def step_idempotency_key(self) -> str | None:
+        """The key of the step that the calling code is part of, if that has its own. Only for jobs."""
+        step = workflow_step.get()
+        return self.steps.idempotency_key() if step is None else step.idempotency_key
 
     @property
     def module(self) -> str:
@@ -196,8 +209,8 @@ class Invocation:
                 self.draft.before_request()
 
     def check_subject(self, request: object) -> None:
-        """Warn if a request takes work from a sealed session to one outside its subject."""
-        if self.is_sealed:
+        """Refuse a request that takes sealed values outside their subject, and note what a step reads."""
+        if self.is_sealed or self.entry.is_workflow:
             _subjects.check(self, request)
 
     def note_loss(self, message: str, subject: str) -> None:
@@ -206,13 +219,13 @@ class Invocation:
 
     def set_result(self, value: object) -> None:
         """Record the result of a generator."""
-        self.stated_result = (value,)
         if self.job is not None:
             self.steps.note_result()
+        self.stated_result = (value,)
 
-    def wait_for(self, scope: Scope, name: str, by: str, timeout_ms: int, default: object) -> Steps[Any]:
+    def wait_for(self, scope: Scope, wait: SignalWait) -> Steps[Any]:
         """The requests of `Session.wait_for`. Only for jobs."""
-        return _waits.wait_for(self, scope, name, by, timeout_ms=timeout_ms, default=default)
+        return _waits.wait_for(self, scope, wait)
 
     def write(self, stream: Stream, text: str) -> None:
         """Store and log printed text. Can be called from any thread."""

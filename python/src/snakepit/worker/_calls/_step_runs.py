@@ -19,6 +19,7 @@ from snakepit._proto.snakepit_bridge_pb2 import ToolError, WorkflowSuspension
 from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit._running import current
 from snakepit._tools import _scopes
+from snakepit._tools._durable import mark_final
 from snakepit._transport._methods import A, Method, Q
 from snakepit.errors import Refused, SnakepitError
 from snakepit.worker._calls import _archived
@@ -41,18 +42,19 @@ class StepRun:
     key: bytes
     parent: StepRun | None
     name: str = ""
-    is_repeat: bool = False
     writes: StepWrites = field(default_factory=StepWrites)
-    # What it has done that a replay would lose, as part of a sentence.
-    unstorable: str = ""
+    # Whether it has done something that a replay would lose. Jobs with `safe_defaults` refuse that instead.
+    is_unstorable: bool = False
     # Whether `wait_for` has suspended it. Anything that it returns after that lacks the answer.
     is_suspended: bool = False
     # Whether it runs an agent's tool, which has nothing to stream however healthy it is.
     is_tool: bool = False
-    # Its place among equal calls, with `each_call`.
+    # Its place among equal calls, unless those share a result.
     number: int = 1
     # The keys that it may have had before it or its parents gained optional parameters.
     former_keys: list[bytes] = field(default_factory=list)
+    # The keys of the steps that it has called, at any depth.
+    nested_keys: list[bytes] = field(default_factory=list)
 
 
 _innermost: Final[ContextVar[StepRun | None]] = ContextVar("snakepit_step", default=None)
@@ -78,12 +80,13 @@ class StepRuns:
     def __init__(self, job: JobAttempt | None = None, received: float = 0.0) -> None:
         self._job = job
         self._received = received
+        self.safe_defaults = job is None or job.safe_defaults
         self.stored = StoredSteps(job or JobAttempt(), received)
         self.running: set[StepRun] = set()
         self.trail = Trail()
         self._keys: set[bytes] = set()
         self._lock = threading.Lock()
-        self._has_failed = False
+        self.has_failed = False
         self._errors: deque[Exception] = deque(maxlen=_ERRORS_MAX)
         self.transaction: Transaction | AsyncTransaction | None = None
         # The keys of the steps whose operations are in the transaction.
@@ -94,6 +97,12 @@ class StepRuns:
         self.consumed: dict[str, tuple[str, int]] = {}
         # The attempt's outcome once `wait_for` has suspended it, even if the tool catches the exception.
         self.wait: ToolError | None = None
+        # An error that fails the attempt, even if the thread that got it has dropped it.
+        self.refusal: Refused | None = None
+        # Set in unit tests.
+        self.skips_backoff = False
+        # The variables that it has waited for.
+        self.awaited: set[str] = set()
         # Set by `chat_turn`. A wait would block the chat, and take the answer so far off the page.
         self.is_chat_turn = False
         # When the job last yielded an item or finished a tool.
@@ -102,7 +111,7 @@ class StepRuns:
     def begin(self, digest: bytes, *, each_call: bool, name: str = "") -> StepRun:
         """Give a call its key. With `each_call`, that is the first one which no equal call has taken."""
         parent = _innermost.get()
-        if self._has_failed and (parent is None or parent.is_suspended):
+        if self.has_failed and (parent is None or parent.is_suspended):
             if self.wait is not None:
                 raise suspension(self.wait.message)
             raise Refused("the step did not run, because its attempt has already failed")
@@ -110,12 +119,37 @@ class StepRuns:
             # A replay of the parent skips this call, which must not renumber the calls outside it.
             digest = _nested(parent.key, digest)
         with self._lock:
-            run = StepRun(digest, parent, name, is_repeat=digest in self._keys)
+            run = StepRun(digest, parent, name)
             while each_call and run.key in self._keys:
                 run.number += 1
                 run.key = _numbered(digest, run.number)
             self._keys.add(run.key)
+        for outer in enclosing_steps():
+            outer.nested_keys.append(run.key)
         return run
+
+    def begin_retry(self, run: StepRun) -> None:
+        """Prepare another try of a step. Like a later attempt, it replays the nested steps that finished."""
+        with self._lock:
+            self._keys.difference_update(run.nested_keys)
+        run.nested_keys.clear()
+
+    def claim(self, key: bytes) -> bool:
+        """Reserve a former key for one call. Returns False if another call has it."""
+        with self._lock:
+            is_free = key not in self._keys
+            self._keys.add(key)
+        if is_free:
+            for outer in enclosing_steps():
+                outer.nested_keys.append(key)
+        return is_free
+
+    def idempotency_key(self) -> str | None:
+        """The calling step's own key. In a job without `safe_defaults`, all steps share that of the job."""
+        run = _innermost.get()
+        if run is None or self._job is None or not self.safe_defaults:
+            return None
+        return hashlib.sha256(self._job.idempotency_key.encode() + run.key).hexdigest()[:32]
 
     def set_former_keys(self, run: StepRun, digests: list[bytes], *, each_call: bool) -> None:
         """Note which keys `begin` would have given a call with these digests, unless a call has them now."""
@@ -124,6 +158,16 @@ class StepRuns:
             digests = [_nested(parent, digest) for digest in digests for parent in parents]
         keys = (_numbered(digest, run.number) for digest in digests[:_FORMER_KEYS_MAX])
         run.former_keys = [key for key in keys if key not in self._keys]
+
+    def add_other_mode_key(self, run: StepRun, digest: bytes, *, each_call: bool) -> None:
+        """Add the key that a nested call has if it shares its result, or if it doesn't.
+
+        A step can gain `each_call=False`, and workers of 0.10.0 store shared results for steps without it.
+        """
+        if run.parent is not None and run.number == 1:
+            key = digest if each_call else _nested(run.parent.key, digest)
+            if key not in self._keys:
+                run.former_keys.append(key)
 
     @_scopes.scope
     def inside(self, run: StepRun) -> Iterator[None]:
@@ -170,15 +214,28 @@ class StepRuns:
         self.check_write()
         assert self.transaction is not None  # noqa: S101
         draft = self.transaction.draft
-        if current.get() is None:
-            for run in self.running.copy():
-                run.unstorable = "may change its tool's transaction from a thread without the job's context"
+        if current.get() is None and (running := self.running.copy()):
+            self._note_unattributed_write(running)
         for run in enclosing_steps():
             run.writes.add(operation, draft)
         if isinstance(operation, tuple):
             name, change = operation
             if change.deleted and (variable := draft.snapshot.found(name)) is not None:
                 self.deleted[name] = (variable.id, variable.version)
+
+    def _note_unattributed_write(self, running: set[StepRun]) -> None:
+        """A replay would lose the write if it is a step's, and apply it twice if it isn't."""
+        if self.safe_defaults:
+            self.refusal = mark_final(
+                Refused(
+                    "a thread without the job's context can't write to its transaction while a step runs",
+                    hint="start the thread with asyncio.to_thread, or with "
+                    "executor.submit(contextvars.copy_context().run, function, ...)",
+                )
+            )
+            raise self.refusal
+        for run in running:
+            run.is_unstorable = True
 
     def note_applied(self, keys: list[bytes]) -> None:
         """Note that the operations of these steps are in the transaction, so equal calls must skip them."""
@@ -193,11 +250,16 @@ class StepRuns:
     def note_result(self) -> None:
         """Note a call of `set_result`."""
         for run in enclosing_steps():
-            run.unstorable = "sets its job's result"
+            if self.safe_defaults:
+                problem = f"the step {run.name} can't use set_result, which a replay would skip"
+                raise mark_final(
+                    Refused(problem, hint="return the value, and call set_result after the step")
+                )
+            run.is_unstorable = True
 
     def suspend(self, wait: ToolError) -> None:
         """End the attempt with a wait. As after a failure, running steps may finish, but no others start."""
-        self.wait, self._has_failed = self.wait or wait, True
+        self.wait, self.has_failed = self.wait or wait, True
         for run in enclosing_steps():
             run.is_suspended = True
 
@@ -231,7 +293,7 @@ class StepRuns:
 
     async def finish(self, is_over: Callable[[], object]) -> None:
         """After a failure, let the running steps store their results, and start no others."""
-        self._has_failed, deadline = True, time.monotonic() + WAIT_MAX_S
+        self.has_failed, deadline = True, time.monotonic() + WAIT_MAX_S
         # Steps also run on other threads and loops, and an attempt can end without a cancellation.
         while self.running and not is_over() and time.monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
-# A warning needs only examples.
+# A message needs only examples.
 _EFFECTS_MAX: Final = 1000
 _LOSSES_MAX: Final = 5
 
@@ -37,13 +37,17 @@ class Trail:
     losses: dict[str, None] = field(default_factory=dict)
     # In a workflow: the parts of the tables in its arguments that their library would misread.
     corrected_tables: str = ""
-    # In a sealed job: the first tool that any attempt has submitted or called outside its subject.
-    outside_tool: str = ""
+    # In a sealed call: the sessions outside its subject to which an integration writes no personal data.
+    shared_sessions: set[str] = field(default_factory=set)
     # The subjects that it has looked up, by session.
     subjects: dict[str, str] = field(default_factory=dict)
 
     def add(self, effect: Effect) -> None:
-        """Record an effect."""
+        """Record an effect. Those of stored steps make room for it."""
+        if len(self.effects) >= _EFFECTS_MAX:
+            oldest = next(iter(self.effects.copy()))
+            if not self.finished.keys().isdisjoint(oldest.step_keys):
+                self.effects.pop(oldest, None)
         if len(self.effects) < _EFFECTS_MAX:
             self.effects[effect] = None
 
@@ -52,7 +56,9 @@ class Trail:
         if len(self.losses) < _LOSSES_MAX and not any(it.startswith(subject) for it in self.losses.copy()):
             self.losses[message] = None
 
-    def repeated(self, kind: str) -> list[str]:
-        """The effects of one kind that the next attempt will repeat."""
-        effects = (it for it in self.effects.copy() if it.kind == kind)
+    def repeated(self, kind: str, *, step_key: bytes = b"") -> list[str]:
+        """The effects of one kind that the next attempt will repeat, or the next try of one step."""
+        effects = [it for it in self.effects.copy() if it.kind == kind]
+        if step_key:
+            effects = [it for it in effects if step_key in it.step_keys]
         return [it.what for it in effects if self.finished.keys().isdisjoint(it.step_keys)]

@@ -16,7 +16,7 @@ from typing import Any, NoReturn, Protocol
 
 from snakepit._client._ops.variables import HISTORY_PAGE, NO_DEFAULT
 from snakepit._client._scope import Scope, Steps
-from snakepit._proto.session_v1_pb2 import StepResult
+from snakepit._proto.session_v1_pb2 import PollWaitsRequest, Signal, StepResult
 from snakepit._proto.snakepit_bridge_pb2 import (
     GetVariableHistoryRequest,
     GetVariableHistoryResponse,
@@ -25,6 +25,7 @@ from snakepit._proto.snakepit_bridge_pb2 import (
     VariableWait,
 )
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
+from snakepit._signals import SKIPPED, SignalWait
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _methods
 from snakepit._values import _encoding
@@ -44,15 +45,15 @@ class Attempt(Protocol):
         """Stop the transaction from using the values that came with the call."""
 
 
-def wait_for(
-    call: Attempt, scope: Scope, name: str, by: str, *, timeout_ms: int, default: object
-) -> Steps[Any]:
+def wait_for(call: Attempt, scope: Scope, wait: SignalWait) -> Steps[Any]:
     """Return the answer or the default, or raise `Suspended`."""
+    name, by, timeout_ms, default, _ = wait
     if scope.id != call.call.session_id:
         raise mark_final(Invalid("a job can wait only for the variables of its own session"))
     if call.steps.is_chat_turn:
         hint = "use requires_approval=True for an approval; to wait for other data, submit a separate job"
         raise mark_final(Refused("a chat turn can't wait for a variable", hint=hint))
+    call.steps.awaited.add(name)
     identity = json.dumps(["snakepit.wait_for", name, by]).encode()
     key = call.steps.begin(hashlib.sha256(identity).digest(), each_call=True).key
     outcome_key = hashlib.sha256(key).digest()
@@ -68,9 +69,7 @@ def wait_for(
         for each in deleted:
             call.steps.deleted.pop(each, None)
         if outcome is None:
-            outcome = yield from _decide(
-                call, scope, name, by, key=outcome_key, until_ms=int(begun.binary_value)
-            )
+            outcome = yield from _decide(call, scope, wait, key=outcome_key, until_ms=int(begun.binary_value))
     if outcome.binary_value:
         transaction = call.steps.transaction
         if transaction is not None and transaction.draft.pending(name).deleted:
@@ -80,7 +79,8 @@ def wait_for(
         return scope.decode(answer.value, answer.binary_value)
     if default is NO_DEFAULT:
         who = "nobody" if by == "*" else f"nobody who matches {by}"
-        raise mark_final(TimeoutError(f"{who} set the variable {name} within {timeout_ms / 1000:g} s"))
+        note = f", and the job {SKIPPED}" if "skipped" in _encoding.decode(outcome.value) else ""
+        raise mark_final(TimeoutError(f"{who} set the variable {name} within {timeout_ms / 1000:g} s{note}"))
     return default
 
 
@@ -89,24 +89,29 @@ def matches(glob: str, principal: str) -> bool:
     return fnmatchcase(principal, glob.replace("[", "[[]"))
 
 
-def _decide(
-    call: Attempt, scope: Scope, name: str, by: str, *, key: bytes, until_ms: int
-) -> Steps[StepResult]:
+def _decide(call: Attempt, scope: Scope, wait: SignalWait, *, key: bytes, until_ms: int) -> Steps[StepResult]:
     """Store the outcome of a wait under `key`, or suspend the job if there is none yet."""
-    now_ms = _now_ms(call)
-    answer, seen = yield from _find_answer(call, scope, name, by, until_ms)
+    name, by, now_ms = wait.name, wait.by, _now_ms(call)
+    consumed = call.steps.consumed.get(name)
+    after = 0 if consumed is None else (yield from _position(call, scope, *consumed))
+    skipping = yield from _find_new_answer(call, scope, wait, after, until_ms)
+    answer, seen = skipping or (yield from _find_answer(call, scope, wait, after, until_ms))
     if answer is not None:
         author = {"variable": name, "by": answer.cause.principal, "version": answer.version}
-        outcome = yield from _put(call, key, "wait_for answered", author, answer.SerializeToString())
+        outcome = StepResult(value=_encoding.encode(author)[0], binary_value=answer.SerializeToString())
+        signal = Signal(variable=name, by=by, position=answer.position)
+        yield from call.steps.stored.put(key, "wait_for answered", outcome, signal)
         if (yield from _is_behind(call, scope, name, answer)):
             # It could neither delete this answer nor commit. A new attempt starts at once, and uses no retry.
             _suspend(call, VariableWait(variable=name, by=by), 0)
         return outcome
     if now_ms >= until_ms:
-        return (yield from _put(call, key, "wait_for timed out", {"variable": name}, b""))
+        summary = {"variable": name, "skipped": True} if skipping else {"variable": name}
+        return (yield from _put(call, key, "wait_for timed out", summary, b""))
     if call.call.job.is_replay:
         raise mark_final(Refused(f"a replay can't wait for variable {name}, which has no answer in its fork"))
-    _suspend(call, VariableWait(variable=name, by=by, seen=seen), until_ms - now_ms)
+    pending = VariableWait(variable=name, by=by, seen=seen, has_skipped=bool(skipping))
+    _suspend(call, pending, until_ms - now_ms)
 
 
 def _suspend(call: Attempt, wait: VariableWait, timeout_ms: int) -> NoReturn:
@@ -156,12 +161,40 @@ def _position(call: Attempt, scope: Scope, variable_id: str, version: int) -> St
     return int(entries[0].position) if entries else 0
 
 
+def _find_new_answer(
+    call: Attempt, scope: Scope, wait: SignalWait, after: int, until_ms: int
+) -> Steps[tuple[VariableHistoryEntry | None, int] | None]:
+    """Like `_find_answer`, if the wait skips a write that an earlier job has consumed. Otherwise None."""
+    if wait.shared or not call.call.job.safe_defaults:
+        return None
+    poll = PollWaitsRequest(signal=Signal(variable=wait.name, by=wait.by, position=after))
+    with call.steps.postponing(_methods.POLL_WAITS) as method:
+        found = yield scope.call(method, poll, lambda response: response)
+    if not found.HasField("signal_version"):
+        return None
+    if not found.signal_version:
+        return None, found.position
+    request = GetVariableHistoryRequest(
+        session_id=scope.id, variable_identifier=wait.name, limit=1, before_version=found.signal_version + 1
+    )
+    try:
+        answer = (yield from _history(call, scope, request)).entries[0]
+        if answer.value.value in (b'"true"', b'"false"'):
+            request.before_version = answer.version
+            for previous in (yield from _history(call, scope, request)).entries:
+                _restore_boolean(scope, answer, previous)
+    except VariableNotFoundError:
+        return None, found.position
+    # A later position means that the variable was deleted and created again meanwhile.
+    is_in_time = answer.position <= found.position and answer.timestamp.ToMilliseconds() <= until_ms
+    return answer if is_in_time else None, found.position
+
+
 def _find_answer(
-    call: Attempt, scope: Scope, name: str, by: str, until_ms: int
+    call: Attempt, scope: Scope, wait: SignalWait, after: int, until_ms: int
 ) -> Steps[tuple[VariableHistoryEntry | None, int]]:
-    """The oldest version that answers a wait, and the log position of the newest version."""
-    consumed = call.steps.consumed.get(name)
-    after = 0 if consumed is None else (yield from _position(call, scope, *consumed))
+    """The oldest version after a position that answers a wait, and the log position of the newest version."""
+    name, by = wait.name, wait.by
     answer: VariableHistoryEntry | None = None
     seen = before = 0
     while True:

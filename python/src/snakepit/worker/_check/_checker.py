@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 import time
 from collections.abc import Callable
@@ -124,7 +125,8 @@ class Checker(Runner):
         names = set(job.steps) - _signatures.BUILT_IN_STEPS
         if not names:
             return self._check_fields(invocation)
-        return JobVerdict(steps={name: _signatures.describe(self._steps.get(name)) for name in names})
+        describe = functools.partial(_signatures.describe, safe_defaults=job.call.job.safe_defaults)
+        return JobVerdict(steps={name: describe(self._steps.get(name)) for name in names})
 
     def _check_fields(self, invocation: Invocation) -> JobVerdict:
         call, entry = invocation.call, invocation.entry

@@ -26,12 +26,15 @@ def find_steps() -> dict[str, Step]:
     return {step.name: step for step in gc.get_objects() if type(step) is Step}
 
 
-def describe(step: Step | None) -> StepSignature:
+def describe(step: Step | None, *, safe_defaults: bool) -> StepSignature:
     """What goes into a step's keys, apart from its name and the arguments that are passed."""
     if step is None:
         return StepSignature()
     parameters = signature_of(step.function).parameters.values()
     defaults = {parameter.name: _digest_default(parameter) for parameter in parameters}
+    if safe_defaults:
+        # A step finds its results after it has begun to ignore a parameter, but not the other way round.
+        defaults |= dict.fromkeys(step.ignored, "ignored")
     return StepSignature(is_defined=True, each_call=bool(step.each_call), parameters=defaults)
 
 

@@ -37,7 +37,7 @@ def add_changes(result: Result, draft: Draft, invocation: Invocation, bytes_max:
     """End a transaction, and add its changes to the result. Raises Conflict if it is outdated."""
     request = draft.request()
     if result.success:
-        draft.warn_of_lost_changes()
+        draft.refuse_lost_changes()
     if request is None or not result.success:
         return
     for submit in request.submits:

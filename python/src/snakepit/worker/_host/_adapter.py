@@ -55,6 +55,8 @@ class Host:
     ) -> None:
         self.source = source
         self.is_class = isinstance(source, type)
+        # The return annotations of Elixir's adapters are never used, so they needn't resolve.
+        typed_results = typed_results and not _expects_context(source, {})
         self.entries, self.specs = find_tools(source, typed_results=typed_results)
         self._dispatcher = self.entries.get(EXECUTE_TOOL) if self.is_class else None
         if self._dispatcher is not None and not self._dispatcher.dispatches:
@@ -63,7 +65,7 @@ class Host:
             raise Invalid(f"{self.name} has no tools", hint=_suggest_tools(source))
         if isinstance(source, type):
             refuse_arguments(source)
-        self._non_hooks = find_non_hooks(source)
+        self._non_hooks = find_non_hooks(source, (entry.function for entry in self.entries.values()))
         # A module exists once per process.
         self.per_worker = not isinstance(source, type) or _is_per_worker(source, instance)
         if not self.per_worker and self._has_async_hook:
@@ -71,7 +73,7 @@ class Host:
             self._dispatcher = self._dispatcher and self.entries[EXECUTE_TOOL]
         self.expects_context = self._dispatcher is not None or _expects_context(source, self.entries)
         if self.expects_context:
-            self._ignore_result_types(typed_results)
+            self._ignore_result_types()
         if self.expects_context or (isinstance(source, type) and issubclass(source, Adapter)):
             # Each of their methods can reach the session, so a signature does not show which tools use it.
             for spec in self.specs:
@@ -84,13 +86,8 @@ class Host:
                 hint="use one instance per request, or one slot",
             )
 
-    def _ignore_result_types(self, typed_results: bool) -> None:
-        """An adapter that expects a context has its own encoding of results."""
-        if typed_results:
-            raise Invalid(
-                f"{self.name} was written for Snakepit for Elixir, so its results cannot be typed",
-                hint="set typed_results to false for its pool",
-            )
+    def _ignore_result_types(self) -> None:
+        """An adapter that expects a context has its own encoding of results, whatever its pool says."""
         self.entries = {name: replace(entry, results=None) for name, entry in self.entries.items()}
         for spec in self.specs:
             spec.output_schema_json = ""

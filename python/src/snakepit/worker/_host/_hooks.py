@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Iterable
 from types import ModuleType
 from typing import Any, Final
 
@@ -14,28 +15,28 @@ from snakepit.worker._runtime._output import logger
 HOOKS: Final = ("initialize", "cleanup")
 
 
-def find_non_hooks(source: type | ModuleType) -> frozenset[str]:
-    """Return the hook names that the adapter uses for something else, and warn about doubtful cases."""
+def find_non_hooks(source: type | ModuleType, tools: Iterable[object]) -> frozenset[str]:
+    """Return the hook names that the adapter uses for something else. Logs those that look like hooks."""
+    packages = {source.__name__.partition(".")[0], *map(_package_of, tools)}
     non_hooks = set()
     for name in HOOKS:
         value = getattr(source, name, None)
         if metadata_of(value) is not None or _is_step(value):
             non_hooks.add(name)
-        elif isinstance(source, ModuleType) and callable(value):
-            if _requires_arguments(value):
-                non_hooks.add(name)
-                logger.warning(
-                    "%s.%s requires arguments, so it is not a lifecycle hook", source.__name__, name
-                )
-            elif library := _library_of(value, source):
-                logger.warning(
-                    "%s.%s comes from the library %s, but runs as a lifecycle hook because of its name; "
-                    "hint: if you don't want that, import it under another name",
-                    source.__name__,
-                    name,
-                    library,
-                )
+        elif isinstance(source, ModuleType) and callable(value) and (why := _objection(value, packages)):
+            non_hooks.add(name)
+            logger.warning("%s.%s is not called as a lifecycle hook, because %s", source.__name__, name, why)
     return frozenset(non_hooks)
+
+
+def _objection(function: object, own_packages: set[str]) -> str:
+    """Why a module's function is no hook; empty if it is one. A package with tools may supply hooks too."""
+    if _requires_arguments(function):
+        return "it requires arguments"
+    package = _package_of(function)
+    if package not in own_packages and is_library(getattr(function, "__module__", None) or ""):
+        return f"it comes from the library {package}; hint: to run it, call it from a hook of your own"
+    return ""
 
 
 def _is_step(value: object) -> bool:
@@ -54,10 +55,5 @@ def _requires_arguments(function: Any) -> bool:
     return False
 
 
-def _library_of(function: object, adapter: ModuleType) -> str:
-    """The installed package that defines a function; empty if it is the user's own code."""
-    module = getattr(function, "__module__", None) or ""
-    package = module.partition(".")[0]
-    if package == adapter.__name__.partition(".")[0]:
-        return ""
-    return package if is_library(module) else ""
+def _package_of(function: object) -> str:
+    return str(getattr(function, "__module__", None) or "").partition(".")[0]

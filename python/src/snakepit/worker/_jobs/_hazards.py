@@ -1,6 +1,6 @@
-"""Warns when a job relies on a replay that only `@workflow` provides, or when a workflow loses data.
+"""Finds jobs that rely on a replay that only `@workflow` provides, and reports a workflow's lost data.
 
-The job itself is left alone.
+A harmful suspension is refused. The other hazards can be seen only afterwards, so they are warnings.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from snakepit._client._scope import CLUSTER_SCOPE, Steps
 from snakepit._proto.session_v1_pb2 import GetJobRequest, Job
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._running import warn_once
+from snakepit._tools._durable import mark_final
 from snakepit._transport import _methods
-from snakepit.errors import SnakepitError
-from snakepit.worker._calls import _subjects
+from snakepit.errors import Refused, SnakepitError
 from snakepit.worker._calls._trail import Trail
 
 if TYPE_CHECKING:
@@ -27,9 +27,6 @@ WARNING: Final = "snakepit.warning"
 FAILED_STEP: Final = "snakepit.failed_step"
 _NAMES_MAX: Final = 5
 _REMEDIES: Final = {
-    "discarded": "commits them before it waits",
-    "write": "makes each write once",
-    "failure": "replays failures too",
     "divergence": "stops before it repeats an effect",
     "polling": "runs a step on every call, and can sleep in between",
 }
@@ -55,9 +52,7 @@ def check(invocation: Invocation, result: Result) -> None:
     """Warn of the hazards of an attempt that ends with this result."""
     trail = invocation.steps.trail
     is_suspended = result.error.HasField("wait")
-    if is_suspended:
-        _check_suspension(invocation)
-    elif result.error.postpone and trail.finished and not trail.has_run_step:
+    if not is_suspended and result.error.postpone and trail.finished and not trail.has_run_step:
         names = _list(name for name, _ in trail.finished.copy().values())
         warn(
             invocation,
@@ -78,8 +73,7 @@ def early_warning(invocation: Invocation, result: Result) -> str:
     # A warning replaces the hint in the job's status, and a blocked job needs its own.
     if result.error.suspension.state == "blocked":
         return trail.agent_warning
-    outside = trail.outside_tool and _subjects.warning(invocation, trail.outside_tool)
-    return _join(trail.agent_warning, outside, *trail.losses)
+    return _join(trail.agent_warning, *trail.losses)
 
 
 def _join(*warnings: str) -> str:
@@ -104,25 +98,34 @@ def before_step(invocation: Invocation) -> Steps[None]:
         ]
 
 
-def _check_suspension(invocation: Invocation) -> None:
-    trail, draft = invocation.steps.trail, invocation.draft
-    if draft is not None:
-        discarded = [f"job {tool}" for tool in draft.submitted_tools]
-        discarded += [f"variable {name}" for name, _ in draft.changes()]
-        if discarded:
-            warn(
-                invocation,
-                "discarded",
-                f"is suspended, which discards its uncommitted changes: {_list(discarded)}",
-            )
-    if writes := trail.repeated("write"):
-        warn(invocation, "write", f"will repeat its writes when it wakes: {_list(writes)}")
-    if failures := trail.repeated("failure"):
-        warn(
-            invocation,
-            "failure",
-            f"has caught a failure of {_list(failures)}, which will run again when it wakes",
-        )
+def refusal(invocation: Invocation) -> Refused | None:
+    """The error that replaces an attempt's outcome. Call this after its cleanup and its steps have ended."""
+    steps = invocation.steps
+    # A wait without a timeout only restarts an outdated transaction.
+    if steps.refusal is not None or not (steps.safe_defaults and steps.wait and steps.wait.retry_after_ms):
+        return steps.refusal
+    if discarded := _uncommitted(invocation):
+        harm = f"discard its uncommitted changes: {_list(discarded)}"
+        hint = "use @workflow, which commits them before it waits, or make them after the wait"
+    elif writes := steps.trail.repeated("write"):
+        harm = f"repeat its writes: {_list(writes)}"
+        hint = "use @workflow, which makes each write once, or move them into a step"
+    elif failures := steps.trail.repeated("failure"):
+        harm = f"run a step again whose failure it has caught: {_list(failures)}"
+        hint = "use @workflow, which replays failures too, or catch the failure inside a step"
+    else:
+        return None
+    problem = f"{invocation.call.tool} is no @workflow, so waiting would {harm}"
+    return mark_final(Refused(problem, hint=hint))
+
+
+def _uncommitted(invocation: Invocation) -> list[str]:
+    """Waits keep track of the deletion of their own variables, so it isn't lost."""
+    if (draft := invocation.draft) is None:
+        return []
+    awaited = invocation.steps.awaited
+    names = [name for name, it in draft.changes() if not (name in awaited and it.deleted and not it.creates)]
+    return [*(f"job {tool}" for tool in draft.submitted_tools), *(f"variable {name}" for name in names)]
 
 
 def _run_despite_result(trail: Trail) -> list[str]:

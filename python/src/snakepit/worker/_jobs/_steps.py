@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, 
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, overload
 
+from snakepit._client import _assignments
 from snakepit._client._draft import Draft, Operation
 from snakepit._client._scope import Apply, Steps
 from snakepit._client._transaction import Transaction
@@ -28,6 +29,7 @@ from snakepit.errors import Exhausted, Invalid, Refused
 from snakepit.worker._calls._step_runs import StepRuns
 from snakepit.worker._calls._step_writes import StoredWrites
 from snakepit.worker._jobs import _collector, _former_records, _hazards
+from snakepit.worker._jobs._step_retries import Retries
 from snakepit.worker._jobs._step_shield import survive_siblings
 from snakepit.worker._jobs._step_values import ASYNC_STREAM, STREAM, StepValues, pack
 
@@ -81,8 +83,8 @@ def step(
     qualified name. An object can't be part of the key, so a method must be bound and have a name, as in
     ``step(gpt.ask, name="gpt")``. The function must not change its arguments. Outside a job, it always runs.
 
-    With ``each_call=True``, a repeated call with equal arguments runs too, and has its own result. With
-    False, it gets the first call's result. The default is like False, but logs a warning when that happens.
+    Every call runs, and has its own result and its own ``current_job().idempotency_key``. With
+    ``each_call=False``, a repeated call with equal arguments gets the first call's result instead.
 
     A replay returns an equal value, including the objects of model SDKs, dataclasses and pydantic models. If
     you omit `each_call`, the result is converted to the function's return type, even on the first run, and a
@@ -95,12 +97,13 @@ def step(
     A replay repeats the step's changes to the tool's transaction. If a variable that the transaction had read
     has changed since, the step runs again instead.
 
-    In a workflow, every call runs once, and its exception is stored too. Its session writes commit with its
-    result. A `SecretStr` in its arguments is neither stored nor compared. These options apply only there:
+    In a workflow, every call runs once, even with ``each_call=False``, and its exception is stored too. Its
+    session writes commit with its result. A `SecretStr` in its arguments is neither stored nor compared.
 
-    - `retries`, `retry_delay_s`: they default to those of the workflow.
-    - `timeout_s`: fail a try with `TimeoutError`. An async step is cancelled. A sync one runs on another
-      thread, which is abandoned: its session writes are discarded, but its effect may still happen.
+    - `retries`, `retry_delay_s`: they default to those of the job. Outside a workflow, the job keeps its slot
+      between tries, and a try that has written to the session fails the attempt instead.
+    - `timeout_s`: fail a try with `TimeoutError`. An async step is cancelled. A sync one needs a workflow. It
+      runs on another thread, which is abandoned: its session writes are discarded, but its effect may happen.
     - `ignore`: parameters that may differ in a replay, such as a prompt or a client. They aren't stored.
       Never ignore one that tells a job's calls apart, or one call can get another's result.
     """
@@ -120,6 +123,7 @@ def step(
         _collector.refuse(definition.name)
         if (body := workflow_body.get()) is not None:
             return body.call_step(definition, positional, named)
+        _assignments.forget_reads()
         if definition.is_plain_call(positional, named):
             return function(*positional, **named)
         return _Call(definition, positional, named).run()
@@ -131,6 +135,7 @@ def step(
         _collector.refuse(definition.name)
         if (body := workflow_body.get()) is not None:
             return await body.call_step_async(definition, positional, named)
+        _assignments.forget_reads()
         if definition.is_plain_call(positional, named):
             value = function(*positional, **named)
             return await value if inspect.isawaitable(value) else value
@@ -199,6 +204,17 @@ class Step:
                     f"the step {self.name} has no parameter {ignored!r} to ignore",
                     hint=f"its parameters are: {', '.join(parameters)}",
                 )
+        if self.is_generator and (retries or retry_delay_s is not None or timeout_s is not None):
+            raise Invalid(
+                f"the step {self.name} is a generator, so it can't have retries or a timeout",
+                hint="return a list, or set retries and idle_timeout_s on the @durable tool",
+            )
+        # For jobs that aren't workflows.
+        self.values_without_ignored = (
+            StepValues(function, self.name, converts=each_call is None, ignored=self.ignored)
+            if self.ignored
+            else self.values
+        )
 
     def is_plain_call(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bool:
         """Whether a call is inside a workflow's step, or outside any job with arguments that have no key."""
@@ -217,16 +233,23 @@ class _Call:
     """One call of a step. Outside a job, it converts and checks the same, but sends no requests."""
 
     def __init__(self, step: Step, positional: tuple[Any, ...], named: dict[str, Any]) -> None:
-        self._step, self._values = step, step.values
+        self._step = step
         self._positional, self._named = positional, named
         self._job = _job_call(step.name)
-        self._digest = self._values.digest(positional, named)
-        if self._job is not None and (step.retries is not None or step.retry_delay_ms is not None):
-            warn_once(f"the retry options of the step {step.name} have no effect; hint: they need @workflow")
-        if self._job is not None and (step.timeout_s is not None or step.ignored):
-            warn_once(f"timeout_s and ignore have no effect on step {step.name}; hint: they need @workflow")
         self._runs = StepRuns() if self._job is None else self._job.steps
-        self._run = self._runs.begin(self._digest, each_call=bool(step.each_call), name=step.name)
+        # Jobs without `safe_defaults` have stored their steps without regard to the options.
+        has_options = self._job is not None and self._runs.safe_defaults
+        self._timeout_s = step.timeout_s if has_options else None
+        if self._timeout_s is not None and not step.is_async:
+            problem = f"the step {step.name} did not run, because timeout_s can't interrupt a sync step here"
+            raise mark_final(Refused(problem, hint="make the step async, or use @workflow"))
+        self._values = step.values_without_ignored if has_options else step.values
+        self._digest = self._values.digest(positional, named)
+        self._each_call = self._runs.safe_defaults if step.each_call is None else step.each_call
+        self._run = self._runs.begin(self._digest, each_call=self._each_call, name=step.name)
+        self._retries: Retries | None = None
+        if self._job is not None and has_options and (step.retries, step.retry_delay_ms) != (None, None):
+            self._retries = Retries(self._job, self._run, step.retries, step.retry_delay_ms)
         self._cuts = self._count_cuts()
         # A result with operations is stored under keys of its own, so that it is never replayed without them.
         self._writes_key = _next_key(self._run.key)
@@ -237,7 +260,7 @@ class _Call:
         with self._runs.inside(self._run):
             if (stored := self._send(self._find(is_async=False))) is not None:
                 return self._replay(stored)
-            value = self._step.function(*self._positional, **self._named)
+            value = self._call_function()
             if isinstance(value, Iterator | AsyncIterator):
                 return self._record(value) if isinstance(value, Iterator) else self._record_async(value)
             result, value = self._values.encode(value)
@@ -259,13 +282,47 @@ class _Call:
                 await asyncio.sleep(0)
             if (stored := await self._send_async(self._find(is_async=True))) is not None:
                 return self._replay(stored)
-            value = self._step.function(*self._positional, **self._named)
-            value = await value if inspect.isawaitable(value) else value
+            value = await self._call_function_async()
             if isinstance(value, Iterator | AsyncIterator):
                 return self._record_async(value) if isinstance(value, AsyncIterator) else self._record(value)
             result, value = self._values.encode(value)
             earlier = await self._send_async(self._store(result))
             return value if earlier is None else self._replay(earlier)
+
+    def _call_function(self) -> Any:
+        while True:
+            try:
+                return self._step.function(*self._positional, **self._named)
+            except Exception as error:
+                if self._retries is None or not self._retries.pause(error):
+                    raise
+            self._send(self._confirm_attempt())
+
+    async def _call_function_async(self) -> Any:
+        while True:
+            try:
+                return await self._try_async()
+            except Exception as error:
+                if self._retries is None or not await self._retries.pause_async(error):
+                    raise
+            await self._send_async(self._confirm_attempt())
+
+    async def _try_async(self) -> Any:
+        timeout = None if self._timeout_s is None else asyncio.timeout(self._timeout_s)
+        try:
+            async with timeout or contextlib.nullcontext():
+                value = self._step.function(*self._positional, **self._named)
+                return await value if inspect.isawaitable(value) else value
+        except TimeoutError as error:
+            if timeout is None or not timeout.expired():
+                raise
+            problem = f"the step {self._step.name} has exceeded its timeout of {self._timeout_s:g} s"
+            raise TimeoutError(problem) from error
+
+    def _confirm_attempt(self) -> Steps[pb.StepResult | None]:
+        """A lookup fails if the attempt has ended during a pause."""
+        self._runs.stored.require_lookup()
+        return self._runs.stored.get(self._run.key)
 
     def _record(self, items: Iterator[Any]) -> Generator[Any, None, Any]:
         snapshots: list[bytes] = []
@@ -308,18 +365,35 @@ class _Call:
             self._runs.stored.require_lookup()
         stored = yield from self._find_key(self._run.key, is_async=is_async)
         if stored is None and self._runs.stored.has_earlier_steps:
-            digests = [self._digest, *self._values.shorter_digests(self._positional, self._named)]
-            self._runs.set_former_keys(self._run, digests, each_call=bool(self._step.each_call))
-            for key in self._run.former_keys:
-                stored = stored or (yield from self._find_key(key, is_async=is_async))
-        if stored is None and self._step.each_call is None and self._runs.stored.has_earlier_steps:
-            for key in _former_records.digests(self._values, self._positional, self._named) - {self._digest}:
-                stored = stored or (yield from self._runs.stored.get(key))
+            stored = yield from self._find_former(is_async=is_async)
         if stored is not None:
             self._note_finished(is_replayed=True)
         elif self._job is not None:
             yield from _hazards.before_step(self._job)
         return stored
+
+    def _find_former(self, *, is_async: bool) -> Steps[pb.StepResult | None]:
+        """The result that an earlier version of the step, or of the worker, has stored for this call."""
+        step, run, call = self._step, self._run, (self._positional, self._named)
+        digests = [self._digest, *self._values.shorter_digests(*call)]
+        with_ignored: list[bytes] = []
+        if self._values is not step.values:
+            with contextlib.suppress(Invalid):
+                with_ignored.append(step.values.digest(*call))
+        self._runs.set_former_keys(run, digests + with_ignored, each_call=self._each_call)
+        # Calls that differ only in ignored arguments used to be the first of their kind.
+        run.former_keys += with_ignored
+        if self._runs.safe_defaults and not step.each_call:
+            self._runs.add_other_mode_key(run, self._digest, each_call=self._each_call)
+        for key in run.former_keys:
+            stored = yield from self._find_key(key, is_async=is_async)
+            if stored is not None and (not self._each_call or self._runs.claim(key)):
+                return stored
+        if step.each_call is None and not self._runs.safe_defaults:
+            for key in _former_records.digests(self._values, *call) - {self._digest}:
+                if (stored := (yield from self._runs.stored.get(key))) is not None:
+                    return stored
+        return None
 
     def _find_key(self, key: bytes, *, is_async: bool) -> Steps[pb.StepResult | None]:
         stored = yield from self._runs.stored.get(key)
@@ -362,11 +436,6 @@ class _Call:
         return (yield from reads)
 
     def _replay(self, stored: pb.StepResult) -> Any:
-        if self._run.is_repeat and self._step.each_call is None:
-            warn_once(
-                f"the step {self._step.name} did not run again, because an earlier call had equal "
-                "arguments; hint: pass each_call=True to run every call, or each_call=False to reuse results"
-            )
         value, kind = self._values.read(stored), stored.value.type_url
         self._apply_batch()
         if kind == ASYNC_STREAM:
@@ -391,9 +460,7 @@ class _Call:
         may_change = self._values.may_change(self._positional, self._named)
         if may_change and self._values.digest(self._positional, self._named) != self._digest:
             raise self._step.changed_argument()
-        if self._run.unstorable:
-            self._warn(f"{self._run.unstorable}, so it is not stored and runs in every attempt")
-        if self._run.unstorable or self._run.is_suspended or self._count_cuts() != self._cuts:
+        if self._run.is_unstorable or self._run.is_suspended or self._count_cuts() != self._cuts:
             return None
         return self._put_with_writes(result) if any(self._run.writes.batches) else self._put(result)
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 import itertools
 from collections import Counter, deque
 from collections.abc import Reversible
+from typing import Final
 
 from snakepit.worker._workflows._matching import fits
 from snakepit.worker._workflows._model import NEVER, RUNS_CODE, Entry, History, Operation, Outcome, Wait
+
+_VALUE_READS: Final = ("get", "get_many", "last", "list_variables")
 
 
 def final_failure(entries: Reversible[Entry]) -> int:
@@ -21,6 +24,16 @@ def final_failure(entries: Reversible[Entry]) -> int:
         elif end.has_failed or has_timed_out or (end.kind == "timer" and has_cancelled_work):
             earliest = end.number
     return earliest
+
+
+def _outdated_reads(entries: Reversible[Entry]) -> int:
+    """If the last entry is a failed assignment, the number of the first of the reads before it, or 0."""
+    newest_first = reversed(entries)
+    last = next(newest_first)
+    if (last.kind, last.name) != ("session", "set") or last.outcome is None or last.outcome.status == "ok":
+        return 0
+    reads = itertools.takewhile(lambda it: it.kind == "session" and it.name in _VALUE_READS, newest_first)
+    return min((read.number for read in reads), default=0)
 
 
 class Remainder:
@@ -73,7 +86,7 @@ class Remainder:
     def _plan_retry(self, history: History) -> Entry | None:
         """Cut at the final failure. Any cut ends all backoffs."""
         last = history.entries[-1]
-        start = final_failure(self.entries)
+        start = final_failure(self.entries) or _outdated_reads(self.entries)
         if not start and all(retry.outcome is None for retry in history.retries.values()):
             return None
         return Entry("cut", last.number + 1, history.began_ms, start=start)

@@ -24,7 +24,7 @@ from snakepit._tools._tool import tool_codes
 
 P = ParamSpec("P")
 T = TypeVar("T")
-Kind = Literal["clock", "random", "tool", "key", "deadline", "database", "traceback"]
+Kind = Literal["clock", "random", "tool", "deadline", "database", "traceback"]
 
 _PROBLEMS: Final[dict[Kind, str]] = {
     "clock": "reads the real clock with {}(), so a replay gets another time; hint: use snakepit.now()",
@@ -32,7 +32,6 @@ _PROBLEMS: Final[dict[Kind, str]] = {
     "deadline": "uses tenacity's {}, whose clock starts again in every replay; hint: use asyncio.timeout",
     "tool": "calls the tool {} as a function, so every replay runs it; hint: use @step or session.submit",
     "database": "uses a database with {}(), which every replay repeats; hint: move that into a step",
-    "key": "reads the job's {}, which all its steps and rounds would share; hint: read it inside the step",
     "traceback": "calls {}(), whose line numbers change with each deploy or upgrade; "
     "hint: pass str(error) to steps, or use @step(ignore=…)",
 }
@@ -43,7 +42,6 @@ _SUSPECTS: Final[list[tuple[Kind, str, str]]] = [
     ("random", "uuid posix", "uuid1 uuid4 uuid6 uuid7 urandom"),
     ("random", "secrets", "token_bytes token_hex token_urlsafe randbelow"),
     ("random", "random", " ".join(random.__all__)),
-    ("key", "snakepit", "idempotency_key"),
     ("traceback", "traceback", "format_exc format_exception"),
 ]
 _FUNCTIONS: Final = {

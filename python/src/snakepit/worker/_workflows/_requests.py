@@ -96,7 +96,7 @@ class Requests:
 
     def plan(self, method: Method[Any, Any], request: Any, *, is_async: bool) -> Plan:
         """The operation that stands for a request. Blocks the job if there is none."""
-        _writes.warn_of_principal(method)
+        _writes.refuse_principal(method, self._invocation.call.principal)
         is_own = self.is_own(getattr(request, "session_id", self._storage_session))
         if not is_own:
             method = replace(method, metadata=(*method.metadata, _ALL_SESSIONS))
@@ -252,7 +252,7 @@ class Requests:
             if arguments.have_changed():
                 problem = f"the transaction {name} changes an argument, which a replay would skip"
                 raise Abort(Verdict("blocked", f"{problem}; hint: return the new value"))
-            transaction.draft.warn_of_lost_changes()
+            transaction.draft.refuse_lost_changes()
             if request is not None and self._losses:
                 self._losses.check(_describe_commit(request), "session.transact")
             changes = None if request is None else Changes(request, attempts)

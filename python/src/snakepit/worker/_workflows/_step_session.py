@@ -173,7 +173,7 @@ class StepSession:
     def handle(self, method: Method[Any, Any], request: Any) -> Steps[Any]:
         """The requests that stand for one request of the step."""
         if method.name in _writes.WRITES:
-            _writes.warn_of_principal(method)
+            _writes.refuse_principal(method, self._invocation.call.principal)
             return _writes.response(method, self._scope.session_id, (yield from self._write(request)))
         name = getattr(request, "variable_identifier", None)
         if name in self._drafts:

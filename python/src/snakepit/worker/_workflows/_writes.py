@@ -7,8 +7,10 @@ from typing import Any, Final, NamedTuple
 
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._running import warn_once
+from snakepit._running import has_safe_defaults
+from snakepit._tools._durable import mark_final
 from snakepit._transport._methods import PRINCIPAL, Method
+from snakepit.errors import Refused
 
 WRITES: Final = ("Commit", "CommitJobs", "SetVariable", "SetVariables", "DeleteVariable")
 UNSUPPORTED: Final = "a workflow can't set variables with metadata or with atomic=False"
@@ -56,10 +58,9 @@ def response(method: Method[Any, Any], session_id: str, changed: Mapping[str, se
             return pb.DeleteVariableResponse(success=True)
 
 
-def warn_of_principal(method: Method[Any, Any]) -> None:
-    """Warn if a submit names a principal."""
-    if method.name == "CommitJobs" and PRINCIPAL in dict(method.metadata):
-        warn_once(
-            "a workflow's jobs act for its own principal, so the principal of their submit is ignored; "
-            "hint: pass the name as an argument, or submit these jobs from a client"
-        )
+def refuse_principal(method: Method[Any, Any], caller: str) -> None:
+    """Raise Refused if a submit names another principal than the workflow's own."""
+    is_other = dict(method.metadata).get(PRINCIPAL, caller) != caller
+    if method.name == "CommitJobs" and is_other and has_safe_defaults():
+        problem = "a workflow's jobs act for its own principal, so their submit can't name another"
+        raise mark_final(Refused(problem, hint="pass the name as an argument, or submit them from a client"))

@@ -1,0 +1,112 @@
+"""A tool's assignment fails if another writer has changed the variable since the tool read it."""
+
+import contextvars
+
+import pytest
+
+from snakepit import AsyncSession, Session, errors, sleep, step, testing, tool, workflow
+
+# The same function is a tool in some cases, and a workflow in others.
+pytestmark = pytest.mark.filterwarnings("ignore:the workflow at")
+
+
+@pytest.fixture
+def shop():
+    """Runs a function as a job. `shop.interfere()` adds 10 to `n` as another writer, but only once."""
+
+    class Shop:
+        has_interfered = False
+
+        def interfere(self):
+            if not self.has_interfered:
+                self.has_interfered = True
+                contextvars.Context().run(self.session.add, "n", 10)
+
+        def submit(self, mark, function, n=0):
+            self.client = testing.connect([mark(name="run")(function), tool(name="child")(lambda: None)])
+            self.session = self.client.create_session("s")
+            if n is not None:
+                self.session["n"] = n
+            return self.session.submit("run", retries=3, retry_delay_s=0)
+
+    shop = Shop()
+    yield shop
+    shop.client.close()
+
+
+READS = {
+    "get": lambda session: session.get("n", 0),
+    "get_many": lambda session: session.get_many("n", default=0)["n"],
+}
+
+
+@pytest.mark.parametrize("mark", [tool, workflow])
+@pytest.mark.parametrize("read", READS)
+@pytest.mark.parametrize("n", [0, None])
+def test_an_update_is_not_lost_and_only_a_manual_retry_reads_again(shop, mark, read, n):
+    def run(session: Session):
+        before = READS[read](session)
+        session.get("other")
+        shop.interfere()
+        session["n"] = before + 1
+
+    job = shop.submit(mark, run, n)
+    with pytest.raises(errors.ToolError, match="variable n was not assigned"):
+        job.result()
+    assert (shop.session["n"], job.status().attempt) == (10, 1)
+    job.retry(force=True).result()
+    assert shop.session["n"] == 11
+
+
+@pytest.mark.parametrize("mark", [tool, workflow])
+def test_put_is_conditional_despite_a_write_of_another_variable(shop, mark):
+    async def run(session: AsyncSession):
+        before = await session.get("n")
+        await session.put("other", 1)
+        shop.interfere()
+        await session.put("n", before + 1)
+
+    with pytest.raises(errors.ToolError, match="variable n was not assigned"):
+        shop.submit(mark, run).result()
+
+
+BETWEEN = {
+    "step": lambda _: step(lambda: None, name="work")(),
+    "submit": lambda session: session.submit("child", job_name="child"),
+    "wait": lambda session: session.wait_for("n", timeout_s=0, default=None),
+    "add": lambda session: session.add("n"),
+    "set": lambda session: session.set("n", 3),
+    "transaction": lambda session: session.transact(lambda it: it.add("n")),
+}
+
+
+@pytest.mark.parametrize(
+    ("mark", "between"), [*((mark, it) for mark in (tool, workflow) for it in BETWEEN), (workflow, "sleep")]
+)
+def test_other_work_after_the_read_makes_it_unconditional(shop, mark, between):
+    def run(session: Session):
+        session.get("n")
+        BETWEEN.get(between, lambda _: sleep(0))(session)
+        shop.interfere()
+        session["n"] = "mine"
+
+    shop.submit(mark, run).result()
+    assert shop.session["n"] == "mine"
+
+
+@pytest.mark.parametrize("mark", [tool, workflow])
+@pytest.mark.parametrize("how", ["set", "in a step"])
+def test_set_and_steps_overwrite(shop, mark, how):
+    def overwrite(session, write):
+        before = session["n"]
+        shop.interfere()
+        write("n", before + 1)
+
+    def run(session: Session):
+        if how == "set":
+            overwrite(session, session.set)
+        else:
+            step(lambda: overwrite(session, session.put), name="overwrite")()
+
+    shop.submit(mark, run).result()
+    assert shop.session["n"] == 1

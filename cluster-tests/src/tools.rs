@@ -99,6 +99,12 @@ pub fn definition(adapter: &str, size: usize, further: Json) -> String {
     settings.insert("size".into(), json!(size));
     settings.insert("python".into(), json!(programs::python()));
     settings.insert("env".into(), env.into());
+    // As in the pools of the nodes' settings files. Tests that leave a tool hanging would otherwise wait for minutes.
+    if !further.contains_key("cancel_grace_ms") {
+        settings.insert("cancel_yield_ms".into(), json!(30_000));
+    }
+    settings.insert("drain_timeout_ms".into(), json!(5_000));
+    settings.insert("typed_results".into(), json!(false));
     settings.extend(further);
     Json::Object(settings).to_string()
 }

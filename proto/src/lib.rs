@@ -51,6 +51,7 @@ pub mod headers;
 pub mod lineage;
 #[cfg(feature = "grpc")]
 mod missing;
+pub mod pool_defaults;
 pub mod text;
 pub mod times;
 pub mod tools;

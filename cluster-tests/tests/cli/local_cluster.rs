@@ -184,7 +184,6 @@ fn a_broken_pool_is_reported_and_the_cluster_runs() {
         "--python",
         &python,
     ];
-    // The pool is added, so this is only an error if the command was told to wait.
     let (code, message) = fail(&[&add[..], &["--wait", "30s"]].concat());
     assert_eq!(code, Some(1), "{message}");
     assert!(
@@ -193,7 +192,7 @@ fn a_broken_pool_is_reported_and_the_cluster_runs() {
     );
     assert!(message.contains("snakepit pool rm typo"), "{message}");
     succeed(&["pool", "rm", "typo"]);
-    succeed(&add);
+    succeed(&[&add[..], &["--wait", "0"]].concat());
     let pool = succeed(&["pool", "show", "default"]);
     let share = &pool["nodes"][0];
     assert!(

@@ -110,7 +110,7 @@ fn the_first_tools_of_a_newcomer_work() {
 
     long_values_show_their_changes(&sandbox);
     other_pools_with_the_same_tools_are_reported(&sandbox, &python);
-    secrets_get_a_warning(&sandbox);
+    secrets_are_refused(&sandbox);
     restarts_report_whether_the_new_code_works(&sandbox);
     sandbox.succeed(&["cluster", "down"]);
 }
@@ -167,36 +167,36 @@ fn other_pools_with_the_same_tools_are_reported(sandbox: &Sandbox, python: &Path
         "60s",
         "--python",
     ];
-    let warning = say(sandbox, &[&add[..], &[python.to_str().unwrap()]].concat());
+    let python = python.to_str().unwrap();
+    let warning = say(sandbox, &[&add[..], &[python, "--force"]].concat());
     let expected = "the pools default and second have different adapters";
     assert!(warning.contains(expected), "{warning}");
-    assert!(say(sandbox, &["tool", "ls"]).contains(expected));
     assert!(say(sandbox, &["doctor"]).contains(expected));
     sandbox.succeed(&["pool", "rm", "second"]);
 }
 
-fn secrets_get_a_warning(sandbox: &Sandbox) {
+fn secrets_are_refused(sandbox: &Sandbox) {
     let add = "pool add secret --adapter other --size 0 --env API_KEY=1";
     // A script that runs in a terminal cannot answer a question.
     let (code, output) = sandbox.in_terminal(add);
-    assert_eq!(code, Some(0), "{output}");
-    assert!(output.contains("warning: the event log keeps"), "{output}");
-    sandbox.succeed(&["pool", "rm", "secret"]);
-    let words: Vec<_> = add.split(' ').collect();
-    assert!(say(sandbox, &words).contains("warning: the event log keeps the value of API_KEY"));
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("API_KEY looks like a secret"), "{output}");
+    let words: Vec<_> = add.split(' ').chain(["--yes"]).collect();
+    sandbox.succeed(&words);
+    sandbox.succeed(&["pool", "set", "secret", "env.A=1"]);
+    let (code, _) = sandbox.fail(&["pool", "set", "secret", "env.API_KEY=2"]);
+    assert_eq!(code, Some(1));
     sandbox.succeed(&["pool", "rm", "secret"]);
 }
 
 fn restarts_report_whether_the_new_code_works(sandbox: &Sandbox) {
     let restart = ["worker", "restart", "--pool", "default"];
     write(sandbox, "mine.py", "def broken(:\n");
-    let warning = say(sandbox, &restart);
+    let (code, error) = sandbox.fail(&restart);
     assert!(
-        warning.contains("warning: a new worker failed to start: SyntaxError"),
-        "{warning}"
+        error.contains("a new worker failed to start: SyntaxError"),
+        "{error}"
     );
-    assert!(sandbox.run(&restart).status.success());
-    let (code, _) = sandbox.fail(&[&restart[..], &["--wait", "60s"]].concat());
     assert_eq!(code, Some(1));
     let call = ["call", "show", "text=a"];
     assert_eq!(

@@ -120,7 +120,7 @@ async fn a_volume_may_belong_to_root() {
         return snakepit_cluster_tests::skip("only root can run programs as another user");
     }
     for (group, mode) in [(0, 0o770), (NOBODY, 0o2775)] {
-        let mut cluster = Cluster::prepare(Spec::nodes(1));
+        let mut cluster = Cluster::prepare(Spec::nodes(1).set("node.same_user_only", false));
         let node = cluster.node(1);
         let root = node.dir.parent().unwrap();
         for folder in [root, &node.dir] {

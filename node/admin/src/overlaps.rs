@@ -1,5 +1,5 @@
 //! Finds tools that several pools offer although their adapters or their code are different. A call that names no pool
-//! goes to any of them, so two teams can get each other's calls.
+//! then fails, goes to the pool of the highest rank, or goes to either version of one adapter.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +56,7 @@ pub fn overlaps(pools: &[PoolStatus], wanted: Option<&str>) -> Vec<String> {
 
 /// How to call the tool that is meant.
 pub const REMEDY: &str =
-    "a call may go to any of these pools; choose one with --pool, or rename the tools";
+    "callers must choose a pool with --pool or pool=, unless you rename the tools";
 
 #[cfg(test)]
 mod tests {

@@ -146,9 +146,24 @@ impl Client {
             definition_json: definition_json.to_owned(),
             expected_version,
             create_only,
+            refuse_overlaps: false,
         };
         let answer = self.write(request, rpc!(Cluster::put_pool)).await?;
         Ok(answer.map(|answer| answer.version))
+    }
+
+    /// Create a pool, and return its version. Without `force`, this fails if another project or adapter has one of its
+    /// tools.
+    pub async fn add_pool(&self, name: &str, definition_json: &str, force: bool) -> Result<u64> {
+        let request = PutPoolRequest {
+            name: name.to_owned(),
+            definition_json: definition_json.to_owned(),
+            expected_version: 0,
+            create_only: true,
+            refuse_overlaps: !force,
+        };
+        let answer = self.write(request, rpc!(Cluster::put_pool)).await?;
+        Ok(answer.value.version)
     }
 
     /// Remove a pool from all nodes. Its workers finish the running calls. Returns whether the pool existed.

@@ -10,6 +10,9 @@ const HEARTBEATS: u64 = 4;
 /// The minimum derived heartbeat interval, in milliseconds.
 const HEARTBEAT_MIN_MS: u64 = 10;
 
+/// The key of the setting that restricts a node to its Unix user.
+pub(crate) const SAME_USER_ONLY: &str = "node.same_user_only";
+
 /// A derived default: what it was derived from, its key, and its value.
 type Default = (&'static str, String, String);
 
@@ -21,6 +24,10 @@ pub(crate) fn add_defaults(mut sources: Figment) -> Result<Figment, ConfigError>
     if settings.limits.change_bytes_max < change_bytes_min {
         let key = "limits.change_bytes_max".to_owned();
         defaults.push(("the value size limits", key, change_bytes_min.to_string()));
+    }
+    if settings.node.key.as_os_str().is_empty() && !settings.node.insecure {
+        let reason = "the lack of node.key and node.insecure";
+        defaults.push((reason, SAME_USER_ONLY.to_owned(), "true".to_owned()));
     }
     let is_set = |key| sources.find_metadata(key).is_some();
     let is_heartbeat_set = is_set("raft.heartbeat_interval_ms");

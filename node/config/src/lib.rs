@@ -9,6 +9,7 @@ mod dependent;
 mod members;
 mod origins;
 mod paths;
+mod pool_changes;
 mod pools;
 mod sections;
 mod sources;
@@ -39,6 +40,7 @@ use snakepit_storage::NodeAddress;
 pub use members::Member;
 pub use origins::origins;
 pub use paths::expand_home;
+pub use pool_changes::{check_cancel_yield, prepare_definition};
 pub use pools::parse_pool;
 pub use sections::{
     AdvertiseSettings, ArchiveSettings, AuditSettings, JobSettings, LimitSettings, ListenSettings,
@@ -89,6 +91,9 @@ pub struct Settings {
     /// Whether the node's id is a placeholder, because neither the settings nor a cluster assigned one.
     #[serde(skip)]
     pub has_no_id: bool,
+    /// Whether `node.same_user_only` is on only because the node has neither a key nor `insecure`.
+    #[serde(skip)]
+    is_same_user_implied: bool,
 }
 
 /// The settings couldn't be loaded, so the node hasn't started or written anything. Each problem names the setting, its
@@ -110,12 +115,15 @@ impl Settings {
         let env: Vec<_> = env.collect();
         let warnings = env.iter().filter_map(|(name, _)| sources::warning(name));
         let warnings = warnings.collect();
-        let sources = dependent::add_defaults(sources::merge(flags, env.into_iter())?)?;
+        let sources = sources::merge(flags, env.into_iter())?;
+        let is_same_user_set = sources.find_metadata(dependent::SAME_USER_ONLY).is_some();
+        let sources = dependent::add_defaults(sources)?;
         let mut settings = Self {
             sources: sources.clone(),
             warnings,
             ..sources.extract()?
         };
+        settings.is_same_user_implied = settings.node.same_user_only && !is_same_user_set;
         let given: Vec<Dict> = sources.extract_inner("pool").unwrap_or_default();
         for (pool, given) in settings.pools.iter_mut().zip(given) {
             if !given.contains_key("concurrency") {
@@ -136,6 +144,12 @@ impl Settings {
         } else {
             Err(ConfigError(problems))
         }
+    }
+
+    /// Whether the node's Unix user is the verified principal of local requests. Only an explicit `node.same_user_only`
+    /// turns this on, because access rules and the audit trail depend on principals.
+    pub fn verifies_local_user(&self) -> bool {
+        self.node.same_user_only && !self.is_same_user_implied
     }
 
     /// Returns this node's advertised addresses. `incarnation` is the id of its data directory.

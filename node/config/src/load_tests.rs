@@ -58,6 +58,21 @@ fn missing_settings_have_defaults() {
 }
 
 #[test]
+fn a_keyless_node_serves_only_its_user_but_keeps_its_principals() {
+    for (line, expected) in [
+        ("", (true, false)),
+        ("same_user_only = true", (true, true)),
+        ("same_user_only = false", (false, false)),
+        ("insecure = true", (false, false)),
+        ("key = 'node.key'", (false, false)),
+    ] {
+        let settings = load(&format!("{MINIMAL}{line}"), &[], Flags::default()).unwrap();
+        let actual = (settings.node.same_user_only, settings.verifies_local_user());
+        assert_eq!(actual, expected, "{line}");
+    }
+}
+
+#[test]
 fn several_slots_mean_threads_unless_concurrency_is_set() {
     let pool = |lines: &str| {
         let text = format!("{MINIMAL}[[pool]]\nadapter = 'a'\n{lines}");

@@ -2,6 +2,7 @@
 
 use snakepit_machine::json;
 use snakepit_pool::PoolSettings;
+use snakepit_proto::pool_defaults;
 
 use crate::paths::expand_home_in_pool;
 
@@ -25,10 +26,6 @@ const NOT_FOR_FLEETS: [&str; 17] = [
     "typed_results",
     "venv",
 ];
-
-/// A fleet runs a project, and so has its defaults.
-const FLEET_DEFAULTS: [(&str, u64); 2] =
-    [("cancel_grace_ms", 30_000), ("drain_timeout_ms", 300_000)];
 
 /// Parses and validates a pool's definition.
 pub fn parse_pool(name: &str, definition: &str) -> Result<PoolSettings, String> {
@@ -55,8 +52,11 @@ pub fn parse_pool(name: &str, definition: &str) -> Result<PoolSettings, String> 
                 unused.join(", ")
             ));
         }
-        for (name, value) in FLEET_DEFAULTS {
-            fields.entry(name).or_insert(value.into());
+        // Stored definitions of fleets omit these timeouts.
+        for (name, value) in pool_defaults::all() {
+            if !NOT_FOR_FLEETS.contains(&name) {
+                fields.entry(name).or_insert(value);
+            }
         }
     }
     let has_concurrency = fields.contains_key("concurrency");

@@ -136,7 +136,10 @@ impl Settings {
                      true"
                 ));
             }
-            if !is_loopback && node.same_user_only && (!has_key || node.insecure) && name != "http"
+            if !is_loopback
+                && self.verifies_local_user()
+                && (!has_key || node.insecure)
+                && name != "http"
             {
                 problems.push(format!(
                     "listen.{name} is \"{address}\", it must be a loopback address while node.same_user_only is true, \
@@ -253,7 +256,7 @@ impl Settings {
             ));
         }
         let ttl_s = self.session.default_ttl_s;
-        if !(ttl_min_ms..=ttl_max_ms).contains(&ttl_s.saturating_mul(1_000)) {
+        if ttl_s > 0 && !(ttl_min_ms..=ttl_max_ms).contains(&ttl_s.saturating_mul(1_000)) {
             problems.push(format!(
                 "session.default_ttl_s is {ttl_s}, it must be between limits.ttl_min_ms ({ttl_min_ms}) and \
                  limits.ttl_max_ms ({ttl_max_ms}); hint: it is in seconds, the limits are in milliseconds; otherwise, \

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::{Map, Value as Json, json};
-use snakepit_proto::text;
+use snakepit_proto::{pool_defaults, text};
 use snakepit_report::{Error, Result, failed};
 
 /// The file that defines a project.
@@ -102,14 +102,11 @@ fn with_defaults(mut settings: Map<String, Json>) -> Map<String, Json> {
     let is_serial = settings
         .get("concurrency")
         .is_some_and(|mode| mode == "process");
-    for (name, value) in [
+    let own_defaults = [
         ("slots", json!(if is_serial { 1 } else { 100 })),
         ("instance", json!("prefer_worker")),
-        ("cancel_grace_ms", json!(30_000)),
-        // The packaged service, manifest and Compose file allow this much.
-        ("drain_timeout_ms", json!(300_000)),
-        ("typed_results", json!(true)),
-    ] {
+    ];
+    for (name, value) in own_defaults.into_iter().chain(pool_defaults::all()) {
         settings.entry(name).or_insert(value);
     }
     if settings["slots"] != 1 {

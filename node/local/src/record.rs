@@ -86,6 +86,9 @@ pub struct PoolSpec {
     /// The number of concurrent calls of each worker, if the user has chosen one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slots: Option<u32>,
+    /// Whether the pool has the defaults of new pools. Older cluster.json files lack this, and their pools don't.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_defaults: bool,
 }
 
 /// Raft settings. `None` is the node's default.

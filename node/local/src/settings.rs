@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use snakepit_client::Endpoint;
 use snakepit_evidence::checkpoint::{KeyError, SigningKey, origin};
-use snakepit_proto::text;
+use snakepit_proto::{pool_defaults, text};
 use snakepit_report::{Error, Result, failed, file};
 
 use crate::layout::Layout;
@@ -224,6 +224,9 @@ python = {python}
             // `concurrency` is implied, but existing node.toml files have it, and would otherwise count as edited.
             text += &format!("slots = {slots}\nconcurrency = \"thread\"\n");
         }
+        if pool.has_defaults {
+            text.extend(pool_defaults::all().map(|(name, value)| format!("{name} = {value}\n")));
+        }
     }
     Ok(text)
 }
@@ -271,6 +274,7 @@ mod tests {
             python: "py\"thon".into(),
             cwd: Some("/project".into()),
             slots: Some(8),
+            has_defaults: true,
         });
         let layout = Layout::new(Some(Path::new("/d"))).unwrap();
         let text = render(&layout, &record, &record.nodes[1]).unwrap();
@@ -304,6 +308,9 @@ python = 'py"thon'
 cwd = "/project"
 slots = 8
 concurrency = "thread"
+cancel_grace_ms = 30000
+drain_timeout_ms = 300000
+typed_results = true
 "#;
         assert_eq!(text, expected);
         let dir = tempfile::tempdir().unwrap();

@@ -10,6 +10,7 @@ use snakepit_proto::tools::ANY_TOOL;
 use tokio::sync::watch;
 
 use crate::call::Load;
+use crate::code_source::CodeSource;
 use crate::kind::PoolKind;
 use crate::pool::Pool;
 use crate::pools::Pools;
@@ -26,6 +27,8 @@ pub trait PoolView {
     fn name(&self) -> &str;
     /// Who runs its workers.
     fn kind(&self) -> PoolKind;
+    /// Where its code comes from.
+    fn code_source(&self) -> CodeSource;
     /// How it assigns sessions to workers. None if another release uses a name that this one doesn't know.
     fn affinity(&self) -> Option<Affinity>;
     /// The tools that it lists, in their newest version.
@@ -144,6 +147,10 @@ impl PoolView for LocalPool<'_> {
 
     fn kind(&self) -> PoolKind {
         self.pool.kind
+    }
+
+    fn code_source(&self) -> CodeSource {
+        CodeSource::of(&self.state.settings, self.pool.kind)
     }
 
     fn affinity(&self) -> Option<Affinity> {

@@ -84,6 +84,11 @@ impl Pools {
 }
 
 impl CheckWorker {
+    /// The tools of the adapter.
+    pub fn tools(&self) -> &[ToolSpec] {
+        &self.tools
+    }
+
     /// The description of a tool, or else that of a wildcard adapter.
     pub fn tool(&self, name: &str) -> Option<&ToolSpec> {
         let find = |name: &str| self.tools.iter().find(|it| it.name == name);

@@ -34,6 +34,7 @@ mod catalog;
 mod check_worker;
 mod child;
 mod chunks;
+mod code_source;
 mod connection;
 mod error;
 pub mod events;
@@ -70,6 +71,7 @@ pub use call::{
 pub use catalog::{PoolView, Provider, StartingPool, ToolVersion};
 pub use check_worker::CheckWorker;
 pub use chunks::CallStream;
+pub use code_source::CodeSource;
 pub use error::{CallError, CallErrorKind};
 pub use external::Applicant;
 pub use job::{Demand, ItemSink, JobAttempt, JobRoom, JobTerms, JobTool};

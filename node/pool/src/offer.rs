@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use snakepit_proto::pool_defaults::{CANCEL_GRACE_MS, DRAIN_TIMEOUT_MS};
 use tonic::Status;
 
 use crate::kind::PoolKind;
@@ -19,6 +20,8 @@ impl Pools {
         let settings = PoolSettings {
             name: name.to_owned(),
             adapter: "outside".into(),
+            cancel_grace_ms: CANCEL_GRACE_MS.into(),
+            drain_timeout_ms: DRAIN_TIMEOUT_MS.into(),
             ..PoolSettings::default()
         };
         let settings = settings.for_external_workers();

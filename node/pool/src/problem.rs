@@ -59,9 +59,7 @@ impl Problem {
             KillReason::Asked | KillReason::Slow => return None,
             KillReason::Silent => return Some(Self::new(reason.as_str(), log, false)),
             KillReason::TooManyChunks => "it sent chunks beyond its credits, so check its package",
-            KillReason::Stuck => {
-                "raise cancel_grace_ms, or cancel_yield_ms for streams; or make the tool async"
-            }
+            KillReason::Stuck => "raise cancel_grace_ms, or make the tool async",
         };
         let reason = format!("{}; hint: {hint}", reason.as_str());
         Some(Self::new(reason, log, false))

@@ -228,7 +228,8 @@ pool_settings! {
         /// How often the adapter class is instantiated.
         instance: Instance = Instance::default();
         /// Check and serialize each result by its tool's return annotation. See
-        /// docs/reference/values.md#typed-results.
+        /// docs/reference/values.md#typed-results. Default: `true`, unless the pool is in a settings file or
+        /// was created before 0.11.0; then `false`.
         typed_results: bool = false;
         /// How worker processes start.
         start: Start = Start::default();
@@ -262,10 +263,10 @@ pool_settings! {
         affinity: Affinity = Affinity::default();
         /// What the event log records about each call. See docs/operations/pools.md#call-recording.
         journal: Journal = Journal::default();
-        /// Refuse a deploy that would break open jobs. See docs/guides/deploy.md#open-jobs.
+        /// Has no effect, because every deploy protects open jobs. Stored releases and pools contain it. See
+        /// docs/guides/deploy.md#open-jobs.
         protect_jobs: bool = false;
-        /// With `protect_jobs`, also refuse a deploy if its replay of a healthy job attempts an effect, crashes or hangs, or
-        /// if the check can't run. See docs/guides/deploy.md#open-jobs.
+        /// Has no effect, like `protect_jobs`.
         protect_jobs_strict: bool = false;
         /// Tools that run as jobs at fixed times, each as `NAME = { tool = "…", cron = "…" }`. Not allowed in a node's
         /// settings file. See docs/guides/schedules.md. Range: 100 schedules.
@@ -308,18 +309,19 @@ pool_settings! {
         /// Default timeout for calls without a deadline, including time spent in the queue.
         call_timeout_ms: u64 = 300_000, 1..=DAY_MS;
         /// Grace period for a tool to stop after its call is cancelled. If it keeps running, its worker is replaced, and
-        /// killed once its other calls have finished.
+        /// killed once its other calls have finished. Default: `30000`, unless the pool sets `cancel_yield_ms`, is in a
+        /// settings file or was created before 0.11.0; then `500`.
         cancel_grace_ms: CancelGrace = CancelGrace::default(), 0..=DAY_MS;
-        /// Grace period for a cancelled stream to reach its next `yield`. Ignored if `cancel_grace_ms` is set.
+        /// Grace period for a cancelled stream to reach its next `yield`, in a pool without `cancel_grace_ms`.
         cancel_yield_ms: u64 = 30_000, 0..=DAY_MS;
         /// Maximum number of workers starting at the same time.
         start_batch: usize = 4, 1..=1_024;
         /// Timeout for worker startup, including importing the adapter. A worker that exceeds it is stopped, so allow plenty
         /// of time for your largest model to load.
         start_timeout_ms: u64 = 600_000, 1..=DAY_MS;
-        /// How long a draining worker has to exit after finishing its calls. If you set it, running calls and jobs also
-        /// get this long to finish when their node shuts down; otherwise they get 5 s. See
-        /// docs/operations/operating.md#stop-a-node.
+        /// How long running calls and jobs have to finish when their node shuts down, and a draining worker has to exit
+        /// after finishing its calls. See docs/operations/operating.md#stop-a-node. Default: `300000`, unless the pool is in
+        /// a settings file or was created before 0.11.0; then 5 s to finish and 6 s to exit.
         drain_timeout_ms: DrainTimeout = DrainTimeout::default(), 0..=DAY_MS;
         /// Delay before the first restart after a crash or failed start. It doubles each time (exponential backoff).
         backoff_min_ms: u64 = 200, 1..=DAY_MS;

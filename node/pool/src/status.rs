@@ -10,6 +10,7 @@ use snakepit_proto::{cluster, peer};
 
 use crate::call::{Elsewhere, Load, Obstacle, PoolReadiness};
 use crate::child::{Child, IdleState};
+use crate::code_source::CodeSource;
 use crate::error::CallError;
 use crate::kind::PoolKind;
 use crate::pool::Pool;
@@ -201,8 +202,11 @@ impl Pools {
         };
         let capacity = |pool: &Arc<Pool>| {
             let state = pool.state();
+            let source = CodeSource::of(&state.settings, pool.kind);
             let mut report = peer::PoolCapacity {
-                name: pool.name.clone(),
+                name: source.pool,
+                adapter: source.adapter,
+                is_project: source.is_project,
                 slots: count(state.slots()),
                 free: count(state.free(now)),
                 queued: count(state.queued()),

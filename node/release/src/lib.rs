@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use snakepit_report::{Error, Result, failed};
 
-use crate::archive::{Archive, Files};
+use crate::archive::{Archive, Files, MANIFEST};
 pub use crate::cache::{Cache, Installed};
 pub use crate::environment::Runtime;
 pub use crate::resolve::Target;
@@ -104,7 +104,7 @@ pub async fn pack(dir: &Path, settings_json: &str, target: &Target) -> Result<Bu
     credentials::check_settings(settings_json)?;
     let (mut listing, selection) = (list(dir)?, Selection::read(dir)?);
     let mut source = source::read(&listing, |name| dir.join(name))?;
-    let (lock, mut warnings) = resolve::lock(dir, &source, &selection.extras, target).await?;
+    let (lock, warnings) = resolve::lock(dir, &source, &selection.extras, target).await?;
     let siblings = add_siblings(dir, &lock, &selection, &mut listing, &mut source)?;
     for pattern in selection
         .include
@@ -113,10 +113,8 @@ pub async fn pack(dir: &Path, settings_json: &str, target: &Target) -> Result<Bu
     {
         let matcher = Patterns::new(pattern)?;
         if !source.keys().any(|name| matcher.matches(name, false)) {
-            warnings.push(format!(
-                "`include` has {}, but no such file is packed",
-                pattern[0]
-            ));
+            return Err(failed!("{MANIFEST}: `include` has {}, but no such file is packed", pattern[0])
+                .hint("correct or remove the pattern, or create the file; one that may contain secrets needs its exact path"));
         }
     }
     let (git_commit, is_dirty) = match Origin::read(dir) {

@@ -348,17 +348,9 @@ impl<'a> Project<'a> {
                 Ok((String::new(), format!("ignored {input}: {cause}")))
             }
             (MANIFEST, _) if !self.index_lines().is_empty() => {
+                // Without these indexes, public packages could take the place of private ones with the same name.
                 let error = error.context(&format!("with the indexes in {REQUIREMENTS}"));
-                let Ok(output) = self.compile(input, REQUIREMENTS, "", target, seed).await else {
-                    return Err(error);
-                };
-                let lock = self.normalize(input, &output)?;
-                // An outage of a private index must not replace its packages with public ones of the same name.
-                if review::replaces_private(&lock, seed, &self.pins(REQUIREMENTS)) {
-                    return Err(error);
-                }
-                let warning = format!("ignored the indexes in {REQUIREMENTS}: {cause}");
-                Ok((lock, warning))
+                Err(error.append_hint("or remove the indexes that the project no longer uses"))
             }
             _ => Err(error),
         }

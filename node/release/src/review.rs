@@ -101,26 +101,6 @@ pub(crate) fn unverified(lock: &str) -> Option<String> {
     ))
 }
 
-/// Whether a lock takes a package from the default index that is probably private: the lock `before` had it from one of
-/// the project's indexes, or it is new and lacks the version in `pins`.
-pub(crate) fn replaces_private(lock: &str, before: &str, pins: &str) -> bool {
-    let public = packages(lock).filter(|it| it.origin.is_empty());
-    public.filter_map(Package::pin).any(|(name, version)| {
-        let has_name = |it: &Package<'_>| it.pin().is_some_and(|pin| pin.0 == name);
-        if let Some(earlier) = packages(before).find(has_name) {
-            return !earlier.origin.is_empty();
-        }
-        let pinned: Vec<_> = packages(pins)
-            .filter(has_name)
-            .filter_map(Package::pin)
-            .collect();
-        let is_kept = pinned
-            .iter()
-            .any(|pin| satisfies(version, &format!("=={}", pin.1)));
-        !pinned.is_empty() && !is_kept
-    })
-}
-
 /// The versions that differ between two locks, such as `a 1 -> 2`, `b 1 added` and `c 1 removed`.
 pub(crate) fn changes(before: &str, after: &str) -> Vec<String> {
     let mut versions = BTreeMap::<_, [Vec<_>; 2]>::new();

@@ -10,6 +10,7 @@ use snakepit_report::format::first_names;
 use snakepit_report::{Error, Result, failed};
 
 use crate::archive::{FILES_MAX, File, Files, MANIFEST, OWN_FOLDER, SOURCE_BYTES_MAX};
+use crate::review::NAMES_SHOWN;
 use crate::selection::{Patterns, Selection};
 use crate::{credentials, git};
 
@@ -62,6 +63,18 @@ const OAUTH_FIELDS: [&str; 3] = ["\"private_key\"", "\"client_secret\"", "\"refr
 const EXAMPLE_ENDINGS: [&str; 3] = ["example", "sample", "template"];
 /// Larger files are not searched for private keys.
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
+/// Files that are deployed even if Git doesn't track them. Tools often generate them.
+const BUILD_FILES: [&str; 7] = [
+    MANIFEST,
+    "uv.lock",
+    "poetry.lock",
+    "pylock.toml",
+    "requirements.txt",
+    ".python-version",
+    ".gitignore",
+];
+/// The same for the files that `snakepit init` writes, as long as Git doesn't track the manifest.
+const NEW_PROJECT_ENDINGS: [&str; 5] = [".py", ".jsx", "index.html", "package.json", "README.md"];
 const LARGEST_SHOWN: usize = 5;
 
 /// What a project's bundle contains. Paths are relative to the project, and sorted.
@@ -105,19 +118,29 @@ impl Listing {
                 "; hint: list it in `include` or `exclude` in [tool.snakepit]",
             ),
         };
-        let by_git = [
-            ignored,
-            (
-                "packed what Git doesn't track".into(),
-                &self.untracked,
-                "; hint: commit it, or list it in `include` or `exclude` in [tool.snakepit]",
-            ),
-        ];
         let all = groups
-            .chain(by_git)
+            .chain([ignored])
             .filter(|(_, paths, _)| !paths.is_empty());
         all.map(|(what, paths, hint)| format!("{what}: {}{hint}", first_names(paths, names_max)))
             .collect()
+    }
+
+    /// Fail if the release would contain a file that nobody has chosen, by adding it to Git or to `include`.
+    pub fn check_tracked(&self) -> Result {
+        // A project that is new in its repository has only untracked code.
+        let is_new = self.untracked.iter().any(|path| path == MANIFEST);
+        let is_expected = |path: &String| {
+            BUILD_FILES.contains(&&**path)
+                || (is_new && NEW_PROJECT_ENDINGS.iter().any(|it| path.ends_with(it)))
+        };
+        let mut unchosen = self.untracked.clone();
+        unchosen.retain(|path| !is_expected(path));
+        if unchosen.is_empty() {
+            return Ok(());
+        }
+        let names = first_names(&unchosen, NAMES_SHOWN);
+        Err(failed!("the release would contain what Git doesn't track, and the event log would keep it forever: {names}")
+            .hint("run `git add` for the files to deploy, and ignore the others; or list them in `include` or `exclude` in [tool.snakepit]"))
     }
 
     pub(crate) fn too_large(&self, limit: &str) -> Error {
@@ -140,6 +163,8 @@ struct Walk<'a> {
     exclude: Patterns,
     /// The files that Git tracks, and their folders. Ignore rules don't apply to them. `None` outside a repository.
     tracked: Option<BTreeSet<PathBuf>>,
+    /// False for a release that was unpacked outside a repository, although its files count as tracked.
+    is_in_repository: bool,
     unignored: BTreeSet<PathBuf>,
     links: Vec<PathBuf>,
     listing: &'a mut Listing,
@@ -166,6 +191,7 @@ impl Listing {
         {
             self.git_error = Some(error.clone());
         }
+        let is_in_repository = tracked.is_ok();
         let mut tracked = tracked.ok();
         for name in unpacked {
             tracked.get_or_insert_default().insert(dir.join(name));
@@ -183,6 +209,7 @@ impl Listing {
                     .map(Path::to_owned)
                     .collect()
             }),
+            is_in_repository,
             unignored: unignored(dir),
             links: Vec::new(),
             listing: self,
@@ -257,7 +284,9 @@ impl Walk<'_> {
             }
             match (is_tracked, is_included) {
                 (Some(false), true) => self.listing.includes_untracked = true,
-                (Some(false), false) => self.listing.untracked.push(name.clone()),
+                (Some(false), false) if self.is_in_repository => {
+                    self.listing.untracked.push(name.clone())
+                }
                 _ => {}
             }
             self.listing.files.push((name, metadata.len()));

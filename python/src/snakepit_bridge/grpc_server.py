@@ -46,7 +46,9 @@ def main(arguments: Sequence[str] | None = None, *, threaded: bool = False) -> N
         # The handlers come first: whoever sees the tools may send SIGTERM before `serve` has returned.
         with (
             stop_signals() as signals,
-            snakepit.serve(source, flags.elixir_address, name=name, slots=slots) as service,
+            snakepit.serve(
+                source, flags.elixir_address, name=name, slots=slots, typed_results=False
+            ) as service,
         ):
             serve_until(service, signals)
     except SnakepitError as error:

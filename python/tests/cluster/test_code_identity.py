@@ -192,7 +192,7 @@ def test_waiting_succeeds_only_with_ready_workers(
         assert [probe(nodes, query) for query in queries] == [200, 200, 200, 503]
         assert set(codes(each, "q").values()).isdisjoint({"", "0123456789ab"})
 
-        with pool(cli, folder, "candidate") as warning:
+        with pool(cli, folder, "candidate", "--force", "--wait", "60s") as warning:
             assert "the pools candidate and q have different adapters" in warning
         (edited := folder / "edited").mkdir()
         (edited / "mine.py").write_text(f"{_TOOLS}# edited\n")

@@ -29,7 +29,7 @@ from tests.support.waiting import FOREVER_MS, WAIT_S, Gate, is_alive, wait_until
 pytestmark = needs_nodes
 
 LIMITS = {"SNAKEPIT_LIMITS__METADATA_BYTES_MAX": "5000000"}
-# Longer than the default of `cancel_grace_ms`.
+# Longer than the smallest default of `cancel_grace_ms`.
 TOKEN_S = 0.8
 
 
@@ -119,7 +119,7 @@ def test_other_slots_serve_meanwhile(client: Client, gate: Gate) -> None:
     "settings",
     [
         {"cancel_yield_ms": 50},
-        {"cancel_grace_ms": 500, "cancel_yield_ms": FOREVER_MS},
+        {"cancel_grace_ms": 500},
         {"cancel_yield_ms": 50, "concurrency": "thread", "slots": 2},
     ],
 )

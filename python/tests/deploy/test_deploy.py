@@ -224,7 +224,12 @@ def test_a_dry_run_predicts_the_deploy(deployer: Deployer) -> None:
         deployer.ask("deploy", project, "--set", "size=2")
         assert len(deployer.ask("worker", "ls", "--pool", "app")) >= 2
         twin = V1 | {"pyproject.toml": str(V1["pyproject.toml"]).replace('"app"', '"twin"')}
-        assert "--strict: the pool app also has the tool" in fails(deployer.begin(twin, "--strict"))
+        assert "the pool app also has the tools about, atomic, plain" in fails(deployer.begin(twin))
+        assert "stopped by --strict" in fails(deployer.begin(twin, "--force", "--strict"))
+        assert "must now name a pool" in " ".join(succeeds(deployer.begin(twin, "--force"))["warnings"])
+        assert "ambiguous" in fails(deployer.start("call", "about"))
+        # An overlap that exists already stops no deploy.
+        deployer.ask("deploy", project)
 
     # The node has stopped.
     assert "`sise`" in fails(deployer.start("deploy", project, "--dry-run", "--set", "sise=2"))

@@ -31,13 +31,15 @@ FORGIVING = {
     "heartbeat_misses_max": 1000,
     "queue_timeout_ms": FOREVER_MS,
 }
+# Tests that leave a tool hanging would otherwise wait for minutes.
+IMPATIENT = {"cancel_grace_ms": 500, "drain_timeout_ms": 5_000}
 # These events of an attempt may follow its end: they only record how its calls went on.
 JOURNAL = ("CallEnded", "CallsRecorded", "CallChunksPut", "CallKeyHeld")
 
 
 def pool_of(adapter: ModuleType, size: int) -> dict[str, Any]:
     place = {"python": sys.executable, "cwd": str(Path(__file__).parents[2])}
-    return {"adapter": adapter.__name__, "size": size, **place, **FORGIVING}
+    return {"adapter": adapter.__name__, "size": size, **place, **FORGIVING, **IMPATIENT}
 
 
 class Nodes:
@@ -58,7 +60,7 @@ class Nodes:
         self.client = stack.enter_context(self.cluster.connect(timeout_s=WAIT_S))
 
     def put_pool(self, name: str, adapter: ModuleType, size: int, **settings: Any) -> None:
-        self.client.put_pool(name, pool_of(adapter, size) | settings)
+        self.client.put_pool(name, pool_of(adapter, size) | settings, allow_secrets=True)
         self._sizes[name] = size
         self.wait_for_workers()
 

@@ -85,7 +85,7 @@ def module(monkeypatch):
 
 @pytest.mark.parametrize("name", ["later", "partly_known", "decorated", "callable_object", "bound", "job"])
 def test_arguments_are_converted_and_checked(module, name):
-    with testing.connect([getattr(module, name)]) as client:
+    with testing.connect([getattr(module, name)], typed_results=False) as client:
         session = client.create_session("s")
         assert client.call(name, session, order={"count": 3}).value == 3
         with pytest.raises(errors.SnakepitError, match="count"):

@@ -70,7 +70,7 @@ def test_only_declared_fields_are_sent(hint: Any, value: Any, declared: Any) -> 
 
 @pytest.mark.parametrize(("hint", "value"), [case[:2] for case in WIDER])
 def test_other_pools_warn_once(hint: Any, value: Any, caplog: pytest.LogCaptureFixture) -> None:
-    with testing.connect([returning(hint, value)]) as client:
+    with testing.connect([returning(hint, value)], typed_results=False) as client:
         assert all("secret value" in str(client.call("get").value) for _ in range(2))
     (warning,) = caplog.messages
     assert warning.startswith("the tool get sends its callers more than its return annotation declares")
@@ -181,7 +181,7 @@ def test_base64_is_text_for_http_and_with_the_setting(typed: bool) -> None:
 def test_base64_stays_bytes_for_python() -> None:
     upload, sent = m.Upload(data=b"aGk="), {"data": b"aGk="}
     get = tool(supports_streaming=True)(returning(m.Upload, upload))
-    with testing.connect([get]) as client:
+    with testing.connect([get], typed_results=False) as client:
         assert [client.call("get").value, *client.stream("get"), client.submit("get").result()] == [sent] * 3
         assert client.call(get).value == client.submit(get).result() == upload
     # Arguments and variables.
@@ -332,9 +332,9 @@ def test_an_array_gets_the_first_dtype_that_fits() -> None:
     assert argument(Iterable[NDArray[np.uint8] | NDArray[np.float32]], [[0.5]])[0].dtype == np.float32
 
 
-def test_an_adapter_with_its_own_encoding_is_refused() -> None:
-    with pytest.raises(errors.Invalid, match="its results cannot be typed"):
-        testing.connect(OldTools, typed_results=True)
+def test_an_adapter_with_its_own_encoding_is_never_typed() -> None:
+    host = create_host(OldTools, slots=1, typed_results=True)
+    assert [entry.results for entry in host.entries.values()] == [None] * len(host.specs)
 
 
 def test_only_the_data_of_a_chunk_is_typed() -> None:

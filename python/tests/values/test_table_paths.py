@@ -273,7 +273,7 @@ def test_table_under_another_annotation_reads_as_before() -> None:
         labels: Any = VISITS.columns
         return VISITS, labels, VISITS["count"]
 
-    with testing.connect([visits]) as client:
+    with testing.connect([visits], typed_results=False) as client:
         frame, array, other = client.call(visits).value
     assert_equal(frame, VISITS)
     assert array.tolist() == ["day", "count"]

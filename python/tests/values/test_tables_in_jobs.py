@@ -44,7 +44,7 @@ def job_warnings(path: str, kind: Any, value: Any, seen: list[Any] | None = None
         (seen if seen is not None else []).append(got)
 
     tools: list[Any] = [durable(use)] if as_step else [workflow(use), as_tool]
-    with testing.connect(tools) as client, warnings.catch_warnings():
+    with testing.connect(tools, typed_results=False) as client, warnings.catch_warnings():
         warnings.simplefilter("ignore", RuntimeWarning)
         (job := client.create_session("s").submit("use")).result()
         return job.status().reason.split("warning: ")[1:]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 use snakepit_client::{Client, ClientError};
-use snakepit_config::{expand_home, parse_pool};
+use snakepit_config::{check_cancel_yield, expand_home, parse_pool};
 use snakepit_local::project::{ENV_FILE, MANIFEST, Project};
 use snakepit_local::python;
 use snakepit_proto::cluster::Release;
@@ -52,6 +52,8 @@ fn check(dir: &Path, project: &Project) -> Result {
         )
         .hint("put it into a file on each node, and name that file in the setting env_file"));
     }
+    check_cancel_yield(&project.settings, None)
+        .map_err(|problem| Error::failed(problem).context(MANIFEST))?;
     let text = |name: &str| project.settings.get(name).and_then(Json::as_str);
     let cwd = text("cwd").unwrap_or_default();
     if cwd.starts_with(['/', '~', '$']) || cwd.split('/').any(|part| part == "..") {
@@ -120,6 +122,7 @@ pub async fn pack(
         }
     };
     let mut bundle = snakepit_release::pack(dir, &definition_json, &target).await?;
+    bundle.listing.check_tracked()?;
     if target.previous_lock.is_empty() {
         bundle.changes.clear();
     }

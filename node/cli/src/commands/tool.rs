@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value as Json, json};
-use snakepit_admin::overlaps::{REMEDY, overlaps, pools_by_tool};
+use snakepit_admin::overlaps::pools_by_tool;
 use snakepit_admin::pools;
 use snakepit_client::{Tool, any_to_json};
 use snakepit_proto::bridge::{ParameterSpec, SessionUse, ToolSpec};
 use snakepit_proto::tools::MARKS;
 
 use crate::output::{Cell, Column, Tone, line, object, objects, titled};
-use crate::{Context, Result, failed, note};
+use crate::{Context, Result, failed};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -93,13 +93,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     });
     let tools: Vec<_> = tools.collect();
     let name = match verb {
-        Verb::Ls => {
-            context.table_of(&LISTED, COLUMNS, &tools)?;
-            for overlap in overlaps(&pools, None) {
-                note!("{overlap}; hint: {REMEDY}");
-            }
-            return Ok(());
-        }
+        Verb::Ls => return context.table_of(&LISTED, COLUMNS, &tools),
         Verb::Show { name } => name,
     };
     let Some(tool) = tools.iter().find(|tool| tool.spec.name == name) else {

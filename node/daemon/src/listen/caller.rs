@@ -83,7 +83,7 @@ impl Untrusted {
     pub(crate) fn rejection_message(self) -> &'static str {
         match self {
             Self::OtherUser => {
-                "this node serves only the user who runs it; hint: run the command as that user"
+                "this node serves only the user who runs it; hint: run the command as that user, or set node.same_user_only = false, after which a node without node.key serves every user of its machine"
             }
             Self::UnknownUser => {
                 "this node serves only the user who runs it, but the kernel cannot identify the caller: it lacks CONFIG_INET_TCP_DIAG, or it is gVisor; hint: use another kernel, or set node.same_user_only = false if nobody else can reach the node"
@@ -119,17 +119,23 @@ pub(super) enum Trust {
     /// The Unix user who runs the node. The kernel reports the user at the other end of a loopback connection, so no
     /// credentials are needed.
     SameUser,
+    /// The same, but also over TLS. A node without a key issues no tokens, so such callers have no other way in.
+    SameUserWithoutKey,
     Nobody,
 }
 
 impl Trust {
     /// The trust level of a listener. The operations port (`is_http`) serves no data, so it trusts all local clients.
     pub(super) fn from_settings(node: &NodeSettings, is_http: bool) -> Self {
+        let has_key = !node.key.as_os_str().is_empty();
         if node.same_user_only && !is_http {
-            Self::SameUser
+            match has_key {
+                true => Self::SameUser,
+                false => Self::SameUserWithoutKey,
+            }
         } else if node.insecure {
             Self::Everyone
-        } else if is_http || node.key.as_os_str().is_empty() {
+        } else if is_http || !has_key {
             Self::Localhost
         } else {
             Self::Nobody
@@ -148,7 +154,9 @@ impl Trust {
             (_, ConnectionSecurity::NodeKey) => Caller::Node,
             (Self::Everyone, _) => Caller::TrustedAnonymous,
             (Self::Localhost, _) if is_local => Caller::TrustedAnonymous,
-            (Self::SameUser, ConnectionSecurity::Plaintext) if is_local => {
+            (Self::SameUser, ConnectionSecurity::Plaintext) | (Self::SameUserWithoutKey, _)
+                if is_local =>
+            {
                 local_caller(stream, peer)
             }
             (_, ConnectionSecurity::Plaintext) if !is_local => {
@@ -202,6 +210,7 @@ mod tests {
             (Trust::Everyone, [anyone, anyone, anyone, anyone]),
             (Trust::Localhost, [anyone, plain, anyone, anonymous]),
             (Trust::SameUser, [user, plain, anonymous, anonymous]),
+            (Trust::SameUserWithoutKey, [user, plain, user, anonymous]),
             (Trust::Nobody, [anonymous, plain, anonymous, anonymous]),
         ] {
             let caller = |security, peer| trust.caller(security, &stream, peer);

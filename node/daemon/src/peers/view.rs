@@ -1,8 +1,8 @@
 //! The pools of other nodes, from their last reports and the calls sent since.
 
 use snakepit_pool::{
-    Affinity, Busy, Journal, Load, Obstacle, PoolKind, PoolView, Provider, StartingPool,
-    ToolVersion,
+    Affinity, Busy, CodeSource, Journal, Load, Obstacle, PoolKind, PoolView, Provider,
+    StartingPool, ToolVersion,
 };
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::peer::{CapacityResponse, PoolCapacity, WorkerCapacity};
@@ -69,6 +69,14 @@ impl PoolView for ReportedPool<'_> {
 
     fn kind(&self) -> PoolKind {
         PoolKind::of_report(self.pool)
+    }
+
+    fn code_source(&self) -> CodeSource {
+        CodeSource {
+            pool: self.pool.name.clone(),
+            adapter: self.pool.adapter.clone(),
+            is_project: self.pool.is_project,
+        }
     }
 
     fn affinity(&self) -> Option<Affinity> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use snakepit_config::parse_pool;
+use snakepit_config::{parse_pool, prepare_definition};
 use snakepit_machine::{
     Answer, Body, JobRows as _, PoolRow, Principal, PutPool, ReleasesRow, RowsExt as _, json,
 };
@@ -198,7 +198,16 @@ impl ClusterPools {
         context: &RequestContext,
         request: cluster::PutPoolRequest,
     ) -> Result<(u64, cluster::PutPoolResponse), Failure> {
-        let (pool, definition_json) = check_definition(&request.name, &request.definition_json)?;
+        self.replica.catch_up_for(context).await?;
+        let rows = self.catalog.pool_rows().await?;
+        let stored = rows.iter().find(|row| row.name == request.name);
+        let stored = stored.map(|row| &*row.definition_json);
+        let definition = prepare_definition(&request.definition_json, stored)
+            .map_err(|problem| Failure::Invalid(format!("pool {}: {problem}", request.name)))?;
+        let (pool, definition_json) = check_definition(&request.name, &definition)?;
+        if request.refuse_overlaps && stored.is_none() {
+            self.catalog.check_new_pool(&pool).await?;
+        }
         self.check_matches_release(&pool).await?;
         prepare_schedules(&self.replica, &pool).await?;
         let body = Body::PutPool(PutPool {

@@ -39,7 +39,12 @@ pub(crate) async fn serve(
 ) -> anyhow::Result<()> {
     let settings = &node.replica.settings;
     let gate = WebGate::new(settings, Some(users));
-    let client = LocalClient::new(settings.node.clone(), client_address)?;
+    // The console's client uses this setting only to choose its principal.
+    let own_node = NodeSettings {
+        same_user_only: settings.verifies_local_user(),
+        ..settings.node.clone()
+    };
+    let client = LocalClient::new(own_node, client_address)?;
     let console = console(move || client.get(), Host::Node, gate.clone());
     let timeout = Duration::from_millis(settings.limits.request_timeout_ms);
     let checkers = Arc::new(Checkers::new(timeout));

@@ -406,7 +406,7 @@ impl Pool {
             tracing::warn!(
                 worker,
                 pool,
-                "worker killed: a cancelled call did not end; hint: to keep the worker, raise cancel_grace_ms, or cancel_yield_ms for streams"
+                "worker killed: a cancelled call did not end; hint: to keep the worker, raise cancel_grace_ms"
             );
         }
         let cause = match kill_reason {

@@ -90,7 +90,7 @@ async fn include_and_exclude_override_git_but_secrets_must_be_named() {
     git(&project.dir, "init");
     git(&project.dir, "add .gitignore video");
     project.manifest(
-        "[tool.snakepit]\ninclude = ['*.pkl', 'data', './data/test.key', 'typo']\nexclude = ['video/', '*.log']",
+        "[tool.snakepit]\ninclude = ['*.pkl', 'data', './data/test.key']\nexclude = ['video/', '*.log']",
     );
     let bundle = project.pack(None).await.unwrap();
     let files: Vec<_> = bundle.listing.files.iter().map(|it| &*it.0).collect();
@@ -106,15 +106,33 @@ async fn include_and_exclude_override_git_but_secrets_must_be_named() {
     let expected = [
         "left out what may contain secrets: data/.env",
         "left out what Git ignores: cache/, models/c.bin",
-        "packed what Git doesn't track: pyproject.toml",
     ];
     assert_eq!(warnings, expected);
-    assert_eq!(
-        bundle.warnings,
-        ["`include` has typo, but no such file is packed"]
-    );
+    project.manifest("[tool.snakepit]\ninclude = ['typo']");
+    assert_fails(project.pack(None).await, "`include` has typo");
     project.manifest("[tool.snakepit]\nexclude = 'video'");
     assert_fails(list(&project.dir), "must be lists of strings");
+}
+
+#[test]
+fn untracked_files_must_be_chosen() {
+    let project = Project::new();
+    let check = || list(&project.dir).unwrap().check_tracked();
+    for name in ["customers.csv", "new.py", "uv.lock"] {
+        project.write(name, "");
+    }
+    check().unwrap();
+    git(&project.dir, "init");
+    // Git doesn't track the manifest yet, so the project's code is new too.
+    assert_fails(check(), "forever: customers.csv");
+    for setting in ["include", "exclude"] {
+        project.manifest(&format!("[tool.snakepit]\n{setting} = ['*.csv']"));
+        check().unwrap();
+    }
+    git(&project.dir, "add pyproject.toml");
+    assert_fails(check(), "forever: new.py");
+    git(&project.dir, "add new.py");
+    check().unwrap();
 }
 
 #[test]

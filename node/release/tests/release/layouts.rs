@@ -135,25 +135,16 @@ async fn a_leftover_lock_does_not_hide_the_requirements() {
 }
 
 #[tokio::test]
-async fn a_broken_index_is_ignored_unless_a_package_seems_to_come_from_it() {
+async fn the_default_index_never_replaces_a_broken_one() {
     let Some(mirror) = mirror() else { return };
     let project = Project::new();
     wheel(&mirror, "a 1");
-    wheel(&mirror, "a 2");
     project.manifest("dependencies = ['a']");
     project.write("requirements.txt", "--find-links ./gone\na==1");
-    let bundle = project.pack(None).await.unwrap();
-    assert_eq!(pins(&bundle), "a==1");
-    assert_warns(&bundle, "ignored the indexes in requirements.txt");
-
-    let target = Target {
-        previous_lock: "a==1  # --find-links=./gone".into(),
-        ..target(None)
-    };
-    let packed = snakepit_release::pack(&project.dir, SETTINGS, &target).await;
-    assert_fails(packed, "with the indexes in requirements.txt");
-    project.write("requirements.txt", "--find-links ./gone\na==1.5");
-    assert_fails(project.pack(None).await, "with the indexes");
+    assert_fails(
+        project.pack(None).await,
+        "with the indexes in requirements.txt",
+    );
 }
 
 #[tokio::test]

@@ -173,6 +173,7 @@ def serve(
     *,
     name: str,
     slots: int = 1,
+    typed_results: bool = True,
     principal: str = "",
     timeout_s: float = START_TIMEOUT_S,
 ) -> Service:
@@ -183,6 +184,7 @@ def serve(
     - `endpoints`: the nodes to connect to, with the same forms and defaults as in `connect`.
     - `name`: works like a pool name.
     - `slots`: the maximum number of concurrent calls, across all nodes.
+    - `typed_results`: check and serialize each result by its return annotation, like the pool setting.
 
     The service opens a stream to each endpoint. Those nodes call the tools directly, and other nodes forward
     their calls through them. If a stream breaks, its calls are cancelled and it reconnects with backoff,
@@ -195,7 +197,8 @@ def serve(
     are no tools, and Refused if a node rejects them. Raises Unavailable if no node responds within
     `timeout_s`, or if a node's key doesn't match the connection string.
     """
-    return Service(_offers(tools, endpoints, name=name, slots=slots, principal=principal), name, timeout_s)
+    offers = _offers(tools, endpoints, name=name, slots=slots, typed=typed_results, principal=principal)
+    return Service(offers, name, timeout_s)
 
 
 @short_trace
@@ -205,22 +208,22 @@ def serve_async(
     *,
     name: str,
     slots: int = 1,
+    typed_results: bool = True,
     principal: str = "",
     timeout_s: float = START_TIMEOUT_S,
 ) -> AsyncService:
     """The asyncio version of `serve`. The tools are served inside an `async with` block."""
-    return AsyncService(
-        _offers(tools, endpoints, name=name, slots=slots, principal=principal), name, timeout_s
-    )
+    offers = _offers(tools, endpoints, name=name, slots=slots, typed=typed_results, principal=principal)
+    return AsyncService(offers, name, timeout_s)
 
 
 def _offers(
-    tools: Source, endpoints: str | Sequence[str], *, name: str, slots: int, principal: str
+    tools: Source, endpoints: str | Sequence[str], *, name: str, slots: int, typed: bool, principal: str
 ) -> Offers:
     from snakepit._offers.offers import Offers
     from snakepit._offers.source import create_host
 
-    host = create_host(tools, slots=slots)
+    host = create_host(tools, slots=slots, typed_results=typed)
     targets, tls = find_cluster(endpoints)
     return Offers(host, targets, tls, name=name, slots=slots, principal=principal)
 

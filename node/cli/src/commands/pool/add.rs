@@ -13,7 +13,7 @@ use snakepit_local::Record;
 use snakepit_local::python::folder_of;
 
 use super::NOT_PLACED;
-use super::set::warn_of_secrets;
+use super::set::check_secrets;
 use crate::input::assignments::{Assignment, apply, assignment};
 use crate::input::{duration, pair};
 use crate::output::warn;
@@ -42,24 +42,27 @@ pub(crate) struct Args {
     #[arg(long, value_parser = assignment, value_name = "KEY=VALUE")]
     set: Vec<Assignment>,
     /// Maximum time to wait until every node has a worker or a worker fails; 0 returns immediately. If you pass this
-    /// option, the command fails unless the workers are ready [default: 10s]
+    /// option, workers that are still starting also fail the command [default: 10s]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     wait: Option<Duration>,
-    /// Do not warn about secrets in environment variables
+    /// Allow environment variables whose names suggest a secret, although the event log keeps their values
     #[arg(short, long)]
     yes: bool,
+    /// Add the pool even if another project or adapter has one of its tools; callers must then name a pool
+    #[arg(long)]
+    force: bool,
 }
 
 pub(super) async fn run(context: &Context, args: Args) -> Result {
     let (name, must_work) = (args.name.clone(), args.wait.is_some());
     let wait = args.wait.unwrap_or(WAIT);
-    let sends_secrets = args.yes;
+    let (sends_secrets, force) = (args.yes, args.force);
     let mut settings = definition(args)?;
+    check_secrets(None, &settings, sends_secrets)?;
     let client = context.client()?;
     set_adapter_dir(&client, &mut settings);
-    warn_of_secrets(None, &settings, sends_secrets);
     let definition = Json::Object(settings).to_string();
-    let version = client.put_pool(&name, &definition, 0, true).await?.value;
+    let version = client.add_pool(&name, &definition, force).await?;
     let mut pool = None;
     if !wait.is_zero() {
         let fetch_pool = || async {
@@ -91,7 +94,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
             let remedy = format!(
                 "change its settings with `snakepit pool set {name} …`, or remove it with `snakepit pool rm {name}`"
             );
-            broken_pool(&name, &reason, &remedy)
+            return Err(broken_pool(&name, &reason, &remedy));
         }
         Some(Readiness::Starting(time)) => {
             failed!("its workers are still starting ({time} so far)")
@@ -108,7 +111,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     if must_work {
         return Err(error);
     }
-    // The pool was added. Its workers may start later, for example after its adapter was installed.
+    // The pool was added. Its workers may start later, for example once a node with its labels has joined.
     warn(&error);
     Ok(())
 }

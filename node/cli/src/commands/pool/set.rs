@@ -26,7 +26,7 @@ pub(crate) struct Args {
     /// start while old ones still serve, the change is reverted
     #[arg(long, value_parser = duration, value_name = "TIME")]
     wait: Option<Duration>,
-    /// Do not warn about secrets in `env`
+    /// Allow environment variables whose names suggest a secret, although the event log keeps their values
     #[arg(short, long)]
     yes: bool,
 }
@@ -87,7 +87,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
 }
 
 /// Change a pool's settings, and return its new version and its previous definition. Fails if the pool changes
-/// concurrently. `sends_secrets` suppresses the warning about secrets.
+/// concurrently. `sends_secrets` allows new secrets in `env`.
 pub(super) async fn change(
     context: &Context,
     name: &str,
@@ -99,29 +99,28 @@ pub(super) async fn change(
     let previous = Json::Object(pool.definition.clone()).to_string();
     let environment = pool.definition.get("env").cloned();
     apply(&mut pool.definition, settings)?;
-    warn_of_secrets(environment.as_ref(), &pool.definition, sends_secrets);
+    check_secrets(environment.as_ref(), &pool.definition, sends_secrets)?;
     let definition = Json::Object(pool.definition).to_string();
     let request = client.put_pool(name, &definition, pool.version, false);
     Ok((request.await?.value, previous))
 }
 
-const SECRETS_HINT: &str =
-    "put secrets into a file on each node, and name it in the setting env_file";
-
-/// Warn about new secrets in `env`, because the event log keeps a pool's settings forever. `before` is the previous
+/// Refuse new secrets in `env`, because the event log keeps a pool's settings forever. `before` is the previous
 /// environment. This does not prompt, because a script that runs in a terminal would hang.
-pub(super) fn warn_of_secrets(
+pub(super) fn check_secrets(
     before: Option<&Json>,
     settings: &Map<String, Json>,
     is_confirmed: bool,
-) {
+) -> Result {
     let names = new_secrets(before, settings.get("env"));
-    if !names.is_empty() && !is_confirmed {
-        note!(
-            "warning: the event log keeps the value of {} permanently, where anyone who can read the log can see it\nhint: {SECRETS_HINT}",
-            names.join(", ")
-        );
+    if names.is_empty() || is_confirmed {
+        return Ok(());
     }
+    Err(failed!(
+        "{} looks like a secret, and the event log would keep it forever",
+        names.join(", ")
+    )
+    .hint("put it into a file on each node, and name that file in the setting env_file; if it is no secret, pass --yes"))
 }
 
 /// The names of secrets that are new or have a new value.

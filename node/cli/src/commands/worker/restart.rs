@@ -48,14 +48,14 @@ impl Restart {
     }
 }
 
-/// Report what did not work. With `must_work`, that is an error, else a warning.
+/// Report what did not work. Workers that are still starting are an error only with `must_work`.
 fn report(outcome: &Replacement, must_work: bool) -> Result {
-    let Err(mut error) = outcome.check() else {
+    let Err(error) = outcome.check() else {
         note!("the new workers are ready");
         return Ok(());
     };
     if matches!(outcome, Replacement::Failed(_)) {
-        error = error.append_hint("until then, the old workers keep serving");
+        return Err(error.append_hint("until then, the old workers keep serving"));
     }
     if must_work {
         return Err(error);

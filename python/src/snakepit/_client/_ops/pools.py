@@ -19,6 +19,9 @@ Action = Literal["restart", "drain", "kill"]
 
 T = TypeVar("T")
 
+# Words in the names of environment variables that contain secrets, as in `node/admin/src/releases/mod.rs`.
+_SECRET_WORDS = frozenset(("TOKEN", "SECRET", "PASSWORD", "PASSWD", "KEY", "CREDENTIAL", "CREDENTIALS"))
+
 
 @dataclass(frozen=True, slots=True)
 class Circuit:
@@ -117,8 +120,18 @@ def list_pools() -> Call[list[Pool]]:
     )
 
 
-def put(name: str, definition: Mapping[str, Any], *, expected_version: int, create_only: bool) -> Call[int]:
+def put(
+    name: str, definition: Mapping[str, Any], *, expected_version: int, create_only: bool, allow_secrets: bool
+) -> Call[int]:
     """Create a pool, or replace its definition."""
+    env = definition.get("env") if isinstance(definition, Mapping) and not allow_secrets else None
+    for variable in env if isinstance(env, Mapping) else ():
+        if _SECRET_WORDS.intersection(str(variable).upper().split("_")):
+            raise Invalid(
+                f"env.{variable} looks like a secret, and the event log would keep it forever",
+                hint="put it into a file on each node, and name that file in the setting env_file; "
+                "if it is no secret, pass allow_secrets=True",
+            )
     request = pb.PutPoolRequest(
         name=name,
         definition_json=to_json(definition, "definition"),

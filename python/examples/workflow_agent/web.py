@@ -17,7 +17,7 @@ cluster = connect_async(principal="web")  # reads SNAKEPIT_ENDPOINTS, and fails 
 
 async def conversation(chat: UUID) -> AsyncSession:
     """Anyone who has a chat's address can use it. Check your user's login here."""
-    return await cluster.create_session(f"chat-{chat}", ttl_s=365 * 86400)  # does nothing if it exists
+    return await cluster.create_session(f"chat-{chat}")  # does nothing if it exists
 
 
 Chat = Annotated[AsyncSession, Depends(conversation)]

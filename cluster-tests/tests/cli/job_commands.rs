@@ -242,7 +242,7 @@ fn a_failed_job_is_retried(node: &Node) {
         json!(["load@jobs:local"])
     );
     node.open("data");
-    node.json("job retry load");
+    node.json("job retry load --force");
     assert_eq!(node.json("job wait load"), "data");
     let (shown, _) = node.say("job show load");
     assert_has(&shown, &["looking for data"]);

@@ -151,21 +151,21 @@ async fn failing_jobs_are_reported_and_changed_in_bulk() {
     }
 
     // After this, `z` is younger than the job that waits for it.
-    it.json("job retry z@s");
+    it.json("job retry z@s --force");
     fail(it.command("job wait z@s"), 1);
-    let order = it.names("job retry --all --dry-run");
+    let order = it.names("job retry --all --force --dry-run");
     assert_eq!(order, json!(["y", "x", "z", "sum", "own"]));
     assert_eq!(it.names("job retry --all --tool say --dry-run"), json!([]));
     fail(it.command("job retry --all --state running"), 2);
     fail(it.command("job cancel --all --session="), 2);
     it.create("data");
     // Ann may retry only her own jobs, and one of them depends on another user's.
-    let partial = as_ann("job retry --all").output().unwrap();
+    let partial = as_ann("job retry --all --force").output().unwrap();
     let report: Json = serde_json::from_slice(&partial.stdout).unwrap();
     assert_eq!(partial.status.code(), Some(1), "{report}");
     assert_eq!(report["changed"], json!(["own@s"]));
     assert_eq!(report["failed"][3]["id"], "sum@s");
-    let rest = it.json("job retry --all -s s --tool needs");
+    let rest = it.json("job retry --all --force -s s --tool needs");
     assert_eq!(rest["changed"], json!(["y@s", "x@s", "z@s", "sum@s"]));
     it.json("job wait sum@s");
 

@@ -14,8 +14,8 @@ mod stream;
 
 use std::time::Duration;
 
-use snakepit_machine::Payload;
 use snakepit_machine::wording::{join_hint, without_hint};
+use snakepit_machine::{Event, Payload};
 use snakepit_proto::session::jobs_client::JobsClient as Jobs;
 use snakepit_proto::session::{
     AnswerJobRequest, CancelJobsRequest, CommitRequest, GetJobRequest, ListJobsRequest,
@@ -32,7 +32,9 @@ pub use self::overview::{Attention, JobTotals, Schedules, ToolTotal};
 pub use self::pauses::Pauses;
 pub use self::request::JobRequest;
 use self::request::millis;
-pub use self::risks::{describe_risks, risky_retry_refusal};
+pub use self::risks::{
+    RISKY_CHILD, WAITS_FOR_REPEATABLE_CODE, describe_risks, refuses_retry, risky_retry_refusal,
+};
 pub use self::status::Job;
 use crate::call::rpc;
 use crate::error::Result;
@@ -164,6 +166,29 @@ impl Client {
         })
     }
 
+    /// The starts of the attempts before a retry, newest first, given its [`Self::retried_position`]. Reads up to `events_max` events.
+    pub async fn earlier_starts(&self, mut position: u64, events_max: usize) -> Result<Vec<Event>> {
+        let mut starts = Vec::new();
+        for _ in 0..events_max {
+            let query = EventQuery::range(0, position).with_limit(1);
+            let stored = self.newest_events(query).await?.0.pop();
+            let Some(event) = stored.and_then(|stored| decode_event(&stored).ok()) else {
+                break;
+            };
+            position = match &event.payload {
+                Payload::JobSubmitted(submit) => submit.retried,
+                payload => payload.previous_of_job().unwrap_or(0),
+            };
+            if matches!(event.payload, Payload::JobStarted(_)) {
+                starts.push(event);
+            }
+            if position == 0 {
+                break;
+            }
+        }
+        Ok(starts)
+    }
+
     /// Wait for the end of a job. After `limit`, or if it is blocked, this returns the open job. If a node dies or freezes,
     /// the client goes on with another one. [`Job::result`] has the result.
     ///
@@ -248,14 +273,11 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Refused` if the job is open or has succeeded.
-    pub async fn retry_job(&self, id: &JobId) -> Result<()> {
-        self.retry_job_at(id, 0).await
-    }
-
-    /// Like [`Self::retry_job`], for the job with this `position`. A later one with the same name is a conflict.
-    pub async fn retry_job_at(&self, id: &JobId, position: u64) -> Result<()> {
+    /// `Refused` if the job is open or has succeeded, or if the retry is risky without `force`. Nodes of 0.10.0 don't check the
+    /// risks, so call [`Self::plan_retry`] first. `Conflict` unless the job has this `position`; 0 accepts any.
+    pub async fn retry_job_at(&self, id: &JobId, position: u64, force: bool) -> Result<()> {
         let request = RetryJobRequest {
+            force,
             position,
             session_id: id.session.clone(),
             name: id.name.clone(),
@@ -268,16 +290,17 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `NotFound` if it has no such step. `Refused` if it is running, or if `skip_risky` applies.
+    /// `NotFound` if it has no such step. `Refused` if it is running, or if the rerun is risky without `force`.
     pub async fn rerun_job(
         &self,
         id: &JobId,
         position: u64,
         from_step: &str,
-        skip_risky: bool,
+        force: bool,
     ) -> Result<()> {
         let request = RerunJobRequest {
-            skip_risky,
+            skip_risky: !force,
+            force,
             ..rerun_request(id, position, from_step)
         };
         self.write(request, rpc!(Jobs::rerun_job)).await?;
@@ -347,6 +370,7 @@ impl Client {
 fn rerun_request(id: &JobId, position: u64, from_step: &str) -> RerunJobRequest {
     RerunJobRequest {
         skip_risky: false,
+        force: false,
         session_id: id.session.clone(),
         name: id.name.clone(),
         position,

@@ -17,7 +17,7 @@ cluster = connect_async(principal="web")  # reads SNAKEPIT_ENDPOINTS, and fails 
 
 async def conversation(chat: UUID) -> AsyncSession:
     """Anyone who has a chat's address can use it. Check your user's login here."""
-    return await cluster.create_session(f"chat-{chat}", ttl_s=365 * 86400)  # does nothing if it exists
+    return await cluster.create_session(f"chat-{chat}")  # does nothing if it exists
 
 
 Chat = Annotated[AsyncSession, Depends(conversation)]
@@ -46,7 +46,7 @@ async def stop(session: Chat, turn: UUID) -> None:
 
 @app.post("/chats/{chat}/turns/{turn}/retry")
 async def retry(session: Chat, turn: UUID) -> None:
-    await session.job(str(turn)).retry()
+    await session.job(str(turn)).retry(force=True)  # even if later turns have overtaken it
 
 
 @app.websocket("/chats/{chat}")

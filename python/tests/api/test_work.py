@@ -39,7 +39,7 @@ def test_a_new_kind_of_risk_is_sent_as_one_that_old_clients_know(api, session):
     job = session("POST submit/fail")
     assert api("GET job", **job, wait_ms=30_000)["state"] == "failed"
     [item] = session("POST jobs/retry", state="failed", dry_run=True)["items"]
-    for response in (item, api("GET job/retry/plan", **job), api("POST job/retry", **job)):
+    for response in (item, api("GET job/retry/plan", **job), api("POST job/retry", force=True, **job)):
         assert [(it["kind"], it["precise_kind"]) for it in response["risks"]] == [("repeat", "effect")]
 
 

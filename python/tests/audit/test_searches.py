@@ -315,6 +315,7 @@ def test_an_empty_user_does_not_select_everybody(world: World) -> None:
         ("only failed jobs", "job retry --all --dry-run", "job retry --all --dry-run --state failed"),
         ("use --user", "calls --principal ann", "calls --principal ann --user web"),
         ("use --user", "job ls --principal ann", "job ls"),
+        ("use --user", "job ls --principal staff-eve", "job ls --state asking --principal staff-eve"),
         ("use --user", "job stop --all --dry-run --principal ann", "job ls --principal web --name held"),
     ],
 )

@@ -107,4 +107,4 @@ def test_a_nested_call_keeps_no_error_that_comes_from_the_end_of_its_job(client:
     gate.open()
     wait_until(lambda: list(client.log(session=session, events=["CallEnded"])))
     assert "written" not in session
-    assert job.retry().result(WAIT_S) == "done"
+    assert job.retry(force=True).result(WAIT_S) == "done"

@@ -21,12 +21,8 @@ def effect(name):
 """
 
 
-def project(code: str, *, protect: bool = False, strict: bool = False) -> dict[str, str | bytes]:
+def project(code: str) -> dict[str, str | bytes]:
     manifest = '[project]\nname = "app"\nversion = "1"\n[tool.snakepit]\nadapter = "app"\nsize = 1\n'
-    if protect or strict:
-        manifest += "protect_jobs = true\n"
-    if strict:
-        manifest += "protect_jobs_strict = true\n"
     return {"pyproject.toml": manifest, "app.py": HEADER + code}
 
 

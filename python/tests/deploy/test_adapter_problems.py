@@ -46,7 +46,7 @@ def test_tools_in_several_modules(tmp_path: Path) -> None:
             client.submit(billing, n=1).result()
 
         client.submit(mail, n=1, delay_s=3600)
-        swapped = files | project("from billing import send", protect=True)
+        swapped = files | project("from billing import send")
         assert "the caller means mail.send" in fails(deployer.begin(swapped))
 
 

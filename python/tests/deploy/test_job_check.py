@@ -1,4 +1,4 @@
-"""What a deploy reports about open jobs, and when `protect_jobs` stops it."""
+"""What a deploy reports about open jobs, and when they stop it."""
 
 from __future__ import annotations
 
@@ -46,20 +46,22 @@ def client(deployer: Deployer) -> Iterator[Client]:
 
 
 def test_only_newly_broken_jobs_stop_a_deploy(deployer: Deployer, client: Client) -> None:
-    first = deployer.deploy(project(SHOP, protect=True))
+    first = deployer.deploy(project(SHOP))
     sessions = [client.create_session(name) for name in "ab"]
     jobs = [session.submit("fulfil", card=SECRET) for session in sessions]
     wait_until_suspended(jobs)
 
-    renamed = project(SHOP.replace("charge(", "bill("), protect=True)
+    renamed = project(SHOP.replace("charge(", "bill("))
     printed = fails(deployer.begin(renamed))
     assert f"2 jobs of fulfil would block, such as {jobs[0].id}: release {first} recorded" in printed
     assert "changed(" in printed
-    assert "--set protect_jobs=false" in printed
+    assert "--force" in printed
     assert f"app runs release {first}" in printed
-    assert deployer.ask("release", "ls")[0]["reason"].startswith("stopped by protect_jobs")
+    assert deployer.ask("release", "ls")[0]["reason"].startswith("stopped, because the release would break")
+    unprotected = deployer.begin(renamed, "--set", "protect_jobs=false")
+    assert ("pass --force" in unprotected.communicate()[1], unprotected.returncode) == (True, 2)
 
-    forced = succeeds(deployer.begin(renamed, "--strict", "--set", "protect_jobs=false"))
+    forced = succeeds(deployer.begin(renamed, "--strict", "--force", "--set", "protect_jobs=true"))
     assert effects(forced) == {"fulfil": ("block", 2)}
     sessions[0]["go"] = True
     wait_until(lambda: is_blocked(jobs[0]))
@@ -71,41 +73,39 @@ def test_only_newly_broken_jobs_stop_a_deploy(deployer: Deployer, client: Client
     assert (deployer.folder / "holds/effects").read_text().split() == ["charge"] * 3
 
 
-def test_a_lost_step_stops_only_a_strict_deploy(deployer: Deployer, client: Client) -> None:
+def test_a_lost_step_stops_a_deploy(deployer: Deployer, client: Client) -> None:
     lost = SHOP.replace("@step", "")
-    first = deployer.deploy(project(lost, strict=True))
+    first = deployer.deploy(project(lost))
     deployer.deploy(project(SHOP))
     wait_until_suspended([client.create_session("a").submit("fulfil", card=SECRET)])
 
-    printed = fails(deployer.begin(project(lost, strict=True)))
+    printed = fails(deployer.begin(project(lost)))
     assert "warning: 1 job of fulfil could not be checked" in printed
     assert "checked 0 of 1 open job" in printed
-    assert deployer.ask("release", "ls")[0]["reason"].startswith("stopped by protect_jobs_strict")
+    assert deployer.ask("release", "ls")[0]["reason"].startswith("stopped, because the release may break")
 
-    for setting in ("protect_jobs", "protect_jobs_strict"):
-        result = succeeds(deployer.begin(project(lost, strict=True), "--strict", "--set", f"{setting}=false"))
-        assert result["job_findings"][0]["unverified"]
-        deployer.ask("release", "rollback")
+    assert succeeds(deployer.begin(project(lost), "--strict", "--force"))["job_findings"][0]["unverified"]
+    deployer.ask("release", "rollback")
     assert deployer.ask("release", "rollback", first)["job_findings"][0]["unverified"]
     # Now the current release attempts the effect too, so the sample is merely incomplete.
-    assert succeeds(deployer.begin(project(lost, strict=True)))["job_coverage"] == {"checked": 0, "total": 1}
+    assert succeeds(deployer.begin(project(lost)))["job_coverage"] == {"checked": 0, "total": 1}
     assert (deployer.folder / "holds/effects").read_text() == "charge\n"
 
 
-def test_a_check_that_cannot_run_stops_a_strict_deploy(deployer: Deployer, client: Client) -> None:
+def test_a_check_that_cannot_run_stops_a_deploy(deployer: Deployer, client: Client) -> None:
     deployer.deploy(project(SHOP + "assert not (FOLDER / 'migrated').exists()"))
     wait_until_suspended([client.create_session("a").submit("fulfil", card=SECRET)])
-    assert "No module named" in fails(deployer.begin(project("import missing", strict=True)))
+    assert "No module named" in fails(deployer.begin(project("import missing")))
     fails_once = "if not (FOLDER / 'migrated').exists(): (FOLDER / 'migrated').touch(); os._exit(1)"
-    printed = fails(deployer.begin(project(SHOP + fails_once, strict=True)))
+    printed = fails(deployer.begin(project(SHOP + fails_once)))
     assert "the worker for the check did not start" in printed
-    assert "stopped by protect_jobs_strict" in printed
+    assert "stopped, because the release may break" in printed
 
     renamed = SHOP.replace("charge(", "bill(")
-    printed = fails(deployer.begin(project(renamed, strict=True)))
+    printed = fails(deployer.begin(project(renamed)))
     assert "warning: 1 job of fulfil would block" in printed
     assert "the current release could not be started" in printed
-    succeeds(deployer.begin(project(renamed, protect=True), "--strict"))
+    succeeds(deployer.begin(project(renamed), "--strict", "--force"))
 
 
 @pytest.mark.parametrize("broken", [range(38, 40), range(2), [20]], ids=["newest", "oldest", "rare path"])
@@ -135,15 +135,15 @@ def price(order):
     deployer.deploy(project(code))
     session = client.create_session("shop")
     wait_until_suspended([session.submit("fulfil", job_name=f"{it:02}", order=it) for it in range(40)])
-    printed = fails(deployer.begin(project(code.replace("40", "price(order)") + budget, protect=True)))
-    assert "stopped by protect_jobs, because" in printed
+    printed = fails(deployer.begin(project(code.replace("40", "price(order)") + budget)))
+    assert "stopped, because the release would break" in printed
     assert "checked 6 of 40 open jobs" in printed
 
 
 def test_the_last_line_gives_the_coverage(deployer: Deployer, client: Client) -> None:
     deployer.deploy(project(SHOP))
     wait_until_suspended([client.create_session("a").submit("fulfil", card=SECRET)])
-    folder = deployer.write(project(SHOP, strict=True))
+    folder = deployer.write(project(SHOP))
     command = [os.environ["SNAKEPIT_BIN"], "deploy", str(folder), "--endpoints", *deployer.endpoints]
     environment = os.environ | deployer.node_environment
     printed = subprocess.check_output(command, env=environment, stderr=subprocess.STDOUT, text=True)
@@ -207,7 +207,7 @@ def NAME(session: Session, card: str = "", page: int = 0):
     assert str(result).count("argument card doesn't fit") == 2
     assert SECRET not in str(result)
     assert not (deployer.folder / "holds/effects").exists()
-    assert "longer" not in effects(succeeds(deployer.begin(project(after, protect=True))))
+    assert "longer" not in effects(succeeds(deployer.begin(project(after))))
 
 
 def test_a_replay_stops_before_an_effect(deployer: Deployer, client: Client) -> None:
@@ -272,7 +272,7 @@ TRACING.add_span_processor(export.SimpleSpanProcessor(export.ConsoleSpanExporter
 def notify(): os._exit(1)
 """
         code += "".join(flow.format(name, line) for name, (line, _) in lines.items())
-        result = succeeds(deployer.begin(project(code, protect=True), "--strict"))
+        result = succeeds(deployer.begin(project(code), "--strict"))
         with pytest.raises(BlockingIOError):
             server.recv(1, socket.MSG_DONTWAIT)
     assert effects(result) == {name: ("not_checked", 1) for name, (_, cause) in lines.items() if cause}

@@ -190,12 +190,12 @@ def remind(session: Session):
 """
     deployer = Deployer(tmp_path)
     with running(deployer, 3) as cluster, cluster.connect() as client:
-        deployer.deploy(project(before, protect=True))
+        deployer.deploy(project(before))
         session = sealed(client, "ann")
         holds = [deployer.hold(node) for node in (1, 2, 3)]
         payment = tmp_path / "holds/payment"
         payment.touch()
-        deploy = deployer.begin(project(before.replace("charge", "bill"), protect=True))
+        deploy = deployer.begin(project(before.replace("charge", "bill")))
         for _ in range(3):
             read_until(deploy, "starting workers, 0 of")
         harmless = session.submit("remind")
@@ -215,7 +215,7 @@ def remind(session: Session):
         deployer.ask("cluster", "transfer", "2")
         os.kill(cluster.pids[0], signal.SIGSTOP)
         try:
-            printed = fails(deployer.begin(project(before.replace("remind", "nudge"), protect=True)))
+            printed = fails(deployer.begin(project(before.replace("remind", "nudge"))))
         finally:
             cluster.kill(1)
         assert "1 job of remind would never run" in printed

@@ -125,7 +125,7 @@ def release(code_of: Callable[[Case], str]) -> dict[str, str | bytes]:
     # The test's environment has pydantic.
     code = f"import sys\nsys.path.append({sysconfig.get_path('purelib')!r})\n"
     code += "".join(code_of(case).replace("NAME", name) for name, case in CASES.items())
-    return project(code, strict=True)
+    return project(code)
 
 
 def ledger(deployer: Deployer) -> list[str]:
@@ -175,7 +175,7 @@ def test_an_added_sleep_goes_behind_changed(deployer: Deployer, client: Client) 
 def test_a_changed_env_file_is_new_damage(deployer: Deployer, client: Client) -> None:
     settings = deployer.folder / "app.env"
     settings.write_text("SELLERS=ba")
-    files = project(FLOW.replace('"ba"', 'os.environ["SELLERS"]'), protect=True)
+    files = project(FLOW.replace('"ba"', 'os.environ["SELLERS"]'))
     options = ("--set", f"env_file={settings}")
     succeeds(deployer.begin(files, *options))
     session = client.create_session("shop")
@@ -198,7 +198,7 @@ def test_a_rollback_repairs_a_forced_deploy(deployer: Deployer, client: Client) 
     session = client.create_session("shop")
     job = session.submit("NAME", order={})
     wait_until_suspended([job])
-    forced = deployer.begin(project(CASES["reordered"].change, strict=True), "--set", "protect_jobs=false")
+    forced = deployer.begin(project(CASES["reordered"].change), "--force")
     assert "roll back" in succeeds(forced)["job_findings"][0]["hint"]
     session["go"] = True
     wait_until(lambda: is_blocked(job))
@@ -211,7 +211,7 @@ def test_only_a_new_changed_that_a_job_has_passed_is_named(deployer: Deployer, c
     deployer.deploy(project(FLOW))
     wait_until_suspended([client.create_session("shop").submit("NAME", order={})])
     code = FLOW.replace(START, f'changed("early"); {START}') + '    changed("late")'
-    result = succeeds(deployer.begin(project(code, strict=True), "--strict"))
+    result = succeeds(deployer.begin(project(code), "--strict"))
     [finding] = result["job_findings"]
     assert finding["effect"] == "new_path"
     assert 'past changed("early"), and both' in finding["cause"]

@@ -179,5 +179,5 @@ def test_the_deploy_check_waits_for_a_worker_that_loads_for_over_a_minute(deploy
         deployer.deploy(project(SHOP))
         wait_until_suspended([client.create_session("a").submit("fulfil", card="1")])
         (deployer.folder / "holds/slow").touch()
-        result = succeeds(deployer.begin(project(SHOP + loads_slowly_once, strict=True)))
+        result = succeeds(deployer.begin(project(SHOP + loads_slowly_once)))
         assert result["job_coverage"] == {"checked": 1, "total": 1}

@@ -54,7 +54,7 @@ EVERY_MINUTE, RARELY = "* * * * *", "0 0 29 2 *"
 
 
 def release(code: str = PAYROLL, **schedules: tuple[str, str]) -> dict[str, str | bytes]:
-    files = project(code, strict=True)
+    files = project(code)
     lines = [f'{name} = {{ tool = "{tool}", cron = "{cron}" }}' for name, (tool, cron) in schedules.items()]
     files["pyproject.toml"] = "\n".join([str(files["pyproject.toml"]), "[tool.snakepit.schedules]", *lines])
     return files

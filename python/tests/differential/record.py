@@ -110,7 +110,7 @@ def main() -> None:
         # Unlike failed jobs, open ones never expire.
         nodes.client.pause_jobs()
         for job in jobs:
-            job.retry()
+            job.retry(skip_risky=False)
         nodes.command("backup", str(work / "backup"))
         with tarfile.open(RECORDING, "w:xz") as archive:
             archive.add(work / "backup", "backup")

@@ -84,7 +84,7 @@ def test_a_workflow_blocks_on_a_step_for_a_misread_table(client: Client) -> None
     job = client.job("workflow-misread@tables-0.9.0")
     wait_until(lambda: "blocked" in job.status().reason)
     assert "now read exactly, which 0.9.0 and earlier didn't do: column 'user'" in job.status().reason
-    assert job.retry(from_step="pay").result(WAIT_S) == [str(ID), __version__]
+    assert job.retry(from_step="pay", force=True).result(WAIT_S) == [str(ID), __version__]
 
 
 def test_a_retry_does_not_take_its_own_steps_for_those_of_a_misread_table(client: Client) -> None:
@@ -92,7 +92,7 @@ def test_a_retry_does_not_take_its_own_steps_for_those_of_a_misread_table(client
     job = session.submit("job_with_argument", users=MISREAD)
     assert state_at_end(job) == "failed"
     session["go"] = True
-    assert (job.retry().result(WAIT_S), job.status().reason) == ([str(ID), __version__], "")
+    assert (job.retry(force=True).result(WAIT_S), job.status().reason) == ([str(ID), __version__], "")
 
 
 @pytest.mark.parametrize("release", AGENT_RELEASES)

@@ -55,7 +55,7 @@ def test_a_killed_worker_loses_no_job_silently(session: Session, outside: Outsid
     outside.open()
     assert again.result(WAIT_S) == "again"
     assert sorted(outside.texts()) == ["again", "again", "once"]
-    assert once.retry().result(WAIT_S) == "once"
+    assert once.retry(force=True).result(WAIT_S) == "once"
 
 
 def test_a_job_that_kills_its_workers_backs_off(client: Client, session: Session, outside: Outside) -> None:

@@ -138,7 +138,7 @@ def test_a_step_that_a_stop_has_cut_short_is_not_stored(client: Client, outside:
     assert state_at_end(job) == "failed"
     for token in "ab":
         Path(outside.path, token).touch()
-    assert job.retry().result() == "ab"
+    assert job.retry(force=True).result() == "ab"
 
 
 def test_a_postponement_uses_no_retry_and_is_bounded(client: Client, session: Session) -> None:
@@ -162,7 +162,7 @@ def test_steps_survive_a_failed_transaction(
     job = session.submit(tool, job_name="j", outside=outside.path)
     assert (state_at_end(job), dict(session)) == ("failed", {})
     outside.open()
-    assert job.retry().result() == "secret answer to b"
+    assert job.retry(force=True).result() == "secret answer to b"
     assert (paid(outside.path), list(session)) == (["a", "b"], ["all"])
     assert len(list(Path(outside.path).glob("run-*"))) == 2, "steps cause no conflicts"
     events = client.log(session=session, events=["JobStepStored"])

@@ -43,7 +43,7 @@ def test_steps_survive_a_retry(tool: str, tmp_path: Path) -> None:
         with pytest.raises(errors.ToolError, match="ConnectionError"):
             job.result()
         (tmp_path / "open").touch()
-        assert job.retry().result() == "secret answer to b"
+        assert job.retry(force=True).result() == "secret answer to b"
         assert pacing_tools.paid(str(tmp_path)) == ["a", "b"]
 
 

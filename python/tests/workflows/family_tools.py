@@ -116,6 +116,30 @@ def pay_both(shop: str, order: str):
     effect(shop, "ship", order)
 
 
+@workflow
+def payroll(session: Session, shop: str, order: str):
+    children = [
+        session.submit(
+            "family", job_name=f"{order}.safe", shop=shop, order=f"{order}.safe", program=["ship"]
+        ),
+        session.submit("pay_both", job_name=f"{order}.plain", shop=shop, order=f"{order}.plain"),
+    ]
+    session.wait_for(children, timeout_s=DAY)
+    for child in reversed(children):
+        child.result()
+
+
+@workflow
+def postponing(session: Session, shop: str, order: str):
+    path = f"{order}.0"
+    session.submit("family", job_name=path, delay_s=DAY, shop=shop, order=path, program=["ship"]).result()
+
+
+@workflow
+def supervisor(session: Session, shop: str, order: str):
+    session.job("a").retry().result()
+
+
 @step
 async def hang(shop, order):
     if Path(shop, "slow").exists():  # noqa: ASYNC240

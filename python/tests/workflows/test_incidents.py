@@ -90,7 +90,7 @@ def test_a_bulk_retry_orders_jobs_across_sessions(nodes, shop, tmp_path):
 
 def test_a_receipt_shows_who_has_rerun_a_job(nodes, shop, tmp_path):
     shop.submit("simple", "a").result()
-    shop.text("retry a --from ship --principal olga")
+    shop.text("retry a --from ship --force --principal olga")
     shop.settle()
     assert "cut from entry 3" in nodes.command("log", "replay", "--session", shop.session.id, "--wide")
     receipt = str(tmp_path / "receipt")
@@ -164,7 +164,9 @@ def test_the_incidents_of_the_runbook_with_300_jobs(tmp_path, capfd):
         shop.text(retry)
 
         # A step returned wrong data.
-        retry = f"retry --all --state waiting,succeeded --tool delivery --since {began} --from address"
+        retry = (
+            f"retry --all --state waiting,succeeded --tool delivery --since {began} --from address --force"
+        )
         assert shop.text(f"{retry} --dry-run").split()[-4:] == ["step", "address", "ok", "140"]
         shop.text(retry)
 

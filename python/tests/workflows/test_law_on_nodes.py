@@ -86,7 +86,7 @@ class Trial:
 
     def retry(self, status):
         if status.state == "failed":
-            self.job.retry()
+            self.job.retry(force=True)
             return
         kept = []
         for event in self.client.log(session=self.session.id):
@@ -94,7 +94,7 @@ class Trial:
                 kept = [number for number in kept if not 0 < event.fields["start"] <= number]
             elif event.kind == "JobEntryRecorded" and event.fields["number"]:
                 kept.append(event.fields["number"])
-        self.job.retry(from_step=self.dice.choice(kept))
+        self.job.retry(from_step=self.dice.choice(kept), force=True)
 
     def check(self):
         notes = [json.loads(line) for line in (self.folder / "notes").read_text().splitlines()]

@@ -49,7 +49,7 @@ def test_a_succeeded_step_runs_again_with_a_new_key(shop, from_step):
     with shop.fault("bug"):
         job = shop.submit("delivery", "a")
     assert job.result() == "nowhere"
-    assert job.retry(from_step=from_step).result() == "home"
+    assert job.retry(from_step=from_step, force=True).result() == "home"
     assert shop.done("charge") == ["a"]
     assert len({key for *_, key in shop.tries("address")}) == 2
     for unknown in ("adress", 3, 999):
@@ -76,7 +76,7 @@ def test_a_cut_withdraws_later_questions_and_stops(shop, is_stopped):
     if is_stopped:
         job.stop()
         assert shop.settle() == {"waiting": 1}
-    job.retry(from_step="address")
+    job.retry(from_step="address", force=True)
     shop.settle()
     [new] = job.status().questions
     assert (new.value, job.status().stopped) == ("home", False)

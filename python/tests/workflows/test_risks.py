@@ -93,17 +93,23 @@ def test_a_serial_job_and_its_children_are_superseded_once_a_later_one_has_begun
         wait_until(lambda: shop.settle() == {"failed": 4})
     shop.submit("family", "unordered", program=CHARGE)
     shop.submit("in_order", "not-due", program=CHARGE, delay_s=3600)
+    of_parent = "the job b may have superseded it"
+    of_child = "its parent a may have been superseded by later work"
     expected = {
-        "a": "the job b may have superseded it",
-        "a.0": "its parent a may have been superseded by later work",
+        "a": f"its child a.0 would have to run again, which is risky ({of_child}); {of_parent}",
+        "a.0": of_child,
     }
     assert risks(shop) == expected
-    shop.session.job("b").retry(skip_risky=True)
-    wait_until(lambda: shop.settle()["failed"] == 4)
-    assert risks(shop) == expected
-    # What b has recorded may be outdated now.
-    shop.session.job("a").retry(force=True)
-    wait_until(lambda: shop.settle()["failed"] == 4)
+    with shop.fault("down-ship"):
+        shop.session.job("b").retry()
+        wait_until(lambda: shop.settle()["failed"] == 4)
+        assert risks(shop) == expected
+        # What b has recorded may be outdated now.
+        shop.client.pause_jobs()
+        for name in ("a.0", "a"):
+            shop.session.job(name).retry(force=True)
+        shop.client.resume_jobs()
+        wait_until(lambda: shop.settle()["failed"] == 4)
     assert sorted(risks(shop)) == ["a", "a.0", "b", "b.0"]
 
 
@@ -169,10 +175,10 @@ def test_a_parent_that_is_cancelled_or_replaced_needs_no_child(shop):
 
 
 def test_an_open_child_is_named_once_its_parent_has_given_up(shop):
-    parent = after_outage(shop, ["child", ["seq", CHARGE, ["sleep"]]])
-    assert "parent" not in risks(shop, state="waiting", from_step="charge")["a.0"]
+    parent = after_outage(shop, ["seq", ["detached", ["seq", CHARGE, ["sleep"]]], ["sleep"]])
+    assert "parent" not in risks(shop, state="waiting", from_step="charge")["a.0.0"]
     parent.cancel()
-    assert "its parent a was cancelled" in risks(shop, state="waiting", from_step="charge")["a.0"]
+    assert "its parent a was cancelled" in risks(shop, state="waiting", from_step="charge")["a.0.0"]
 
 
 def test_a_parent_in_another_session_counts_even_after_its_deletion(shop):

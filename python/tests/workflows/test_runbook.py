@@ -226,24 +226,29 @@ def test_the_runbook_repeats_nothing_that_later_work_has_done(tmp_path, capfd):
 
         # The runbook says that these still need their retry.
         for job in (backfill, client.job("bill-2026-01@recipe4")):
-            job.retry().result(WAIT_S)
+            job.retry(force=True).result(WAIT_S)
         assert ledger()[-2:] == ["report 2026-12-30", "invoice recipe4"]
 
 
-def test_the_cli_and_http_name_risks_and_skip_only_on_request(shop, capfd):
+def test_the_cli_and_http_name_risks_and_accept_them_only_with_force(shop, capfd):
     with shop.fault("down-ship"):
         wallet, refunded, _ = (shop.submit("family", name, program=it) for name, it in KNOWN.items())
     card = shop.session.job("wallet.0.0")
     [risk] = shop.json("retry wallet.0.0 --dry-run")["risks"]
     assert (risk["kind"], risk["job"]) == ("parent", wallet.id)
-    with pytest.raises(subprocess.CalledProcessError):
-        shop.text("retry wallet.0.0 --skip-risky")
+    for line in ("retry wallet.0.0", "retry wallet.0.0 --skip-risky", "retry --all --name wallet*"):
+        with pytest.raises(subprocess.CalledProcessError) as raised:
+            shop.text(line)
+        assert (raised.value.returncode, "--force" in capfd.readouterr().err) == (1, True)
     report = shop.json("retry --all --name wallet* --skip-risky")
     assert (report["changed"], report["skipped"], report["risks"]) == ([], [card.id], {card.id: [risk]})
 
     api = Api.of(shop.nodes.cluster, 1)
     assert api("GET job/retry/plan", id=card.id)["risks"] == [risk]
-    api.problem(409, "POST job/retry", id=card.id, skip_risky=True)
+    api.problem(409, "POST job/retry", id=card.id)
+    api.problem(400, "POST job/retry", id=card.id, skip_risky=True, force=True)
+    for options, failures in (({}, 1), ({"skip_risky": True}, 0)):
+        assert api("POST jobs/retry", name="wallet*", **options)["failed"] == failures
     api.problem(409, "POST job/retry", id=refunded.id, from_step="ship", skip_risky=True)
     for dry_run in (True, False):
         items = api("POST jobs/retry", state="failed", from_step="ship", skip_risky=True, dry_run=dry_run)[
@@ -253,8 +258,8 @@ def test_the_cli_and_http_name_risks_and_skip_only_on_request(shop, capfd):
     settle(shop)
     assert shop.done("ship") == ["repairable.0.0"]
 
-    assert api("POST job/retry", id=card.id)["risks"] == [risk]
-    shop.text("retry --all --name refunded --from ship")
-    assert f"warning: job {refunded.id}: undo" in capfd.readouterr().err
+    assert api("POST job/retry", id=card.id, skip_risky=False)["risks"] == [risk]
+    shop.text("retry --all --name refunded --from ship --force")
+    assert f"forced {refunded.id}: undo" in capfd.readouterr().err
     card.result(WAIT_S)
     refunded.result(WAIT_S)

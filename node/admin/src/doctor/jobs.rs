@@ -1,8 +1,11 @@
 //! Checks that jobs start.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use snakepit_client::{Attention, Client, ClientError, Job, JobQuery, JobState, Pauses};
+use snakepit_client::{
+    Attention, Client, ClientError, Job, JobQuery, JobState, Pauses, WAITS_FOR_REPEATABLE_CODE,
+};
 use snakepit_local::check::Checks;
 use snakepit_machine::wording::{is_rate_limited, split_hint};
 use snakepit_report::format::{counted, human_ms};
@@ -12,6 +15,9 @@ use super::failures::{describe_totals, warn_if_unfinished};
 
 /// Maximum number of stuck tools, and of failed cron jobs, that are named.
 const TOOLS_MAX: usize = 10;
+/// How many pages of ready jobs are searched for stranded retries, and their size.
+const PAGES_MAX: usize = 20;
+const PAGE_JOBS: u32 = 1_000;
 /// Time between two looks at the jobs. One look could come between two quick jobs, or just after a submit.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -23,6 +29,7 @@ pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses)
     let count = checks.checks.len();
     failing_cron_jobs(checks, client).await;
     blocked_workflows(checks, client).await;
+    stranded_retries(checks, client).await;
     if pauses.all {
         return;
     }
@@ -58,6 +65,35 @@ async fn blocked_workflows(checks: &mut Checks, client: &Client) {
             found,
             hint.unwrap_or("see `snakepit job ls --state blocked`"),
         );
+    }
+}
+
+/// Retries that no connected code may run. The other jobs of their tools start as usual, so those don't look stuck.
+async fn stranded_retries(checks: &mut Checks, client: &Client) {
+    let mut query = JobQuery::in_states(&[JobState::Ready]);
+    query.filter.reason = WAITS_FOR_REPEATABLE_CODE.into();
+    let (mut by_tool, mut token) = (BTreeMap::<String, (u64, Job)>::new(), String::new());
+    for _ in 0..PAGES_MAX {
+        let page = match client.find_jobs(&query, PAGE_JOBS, &token).await {
+            Ok(page) => page,
+            Err(error) => return not_checked(checks, "retries", &error),
+        };
+        for job in page.jobs {
+            by_tool.entry(job.tool.clone()).or_insert((0, job)).0 += 1;
+        }
+        token = page.next;
+        if token.is_empty() {
+            break;
+        }
+    }
+    for (tool, (count, job)) in by_tool.iter().take(TOOLS_MAX) {
+        let (reason, hint) = split_hint(&job.reason);
+        let jobs = counted(*count, "job");
+        let found = format!(
+            "tool {tool} has {jobs} that cannot be retried; {} {reason}",
+            job.id()
+        );
+        checks.warn("jobs", found, hint.unwrap_or_default());
     }
 }
 
@@ -105,7 +141,9 @@ async fn stuck(client: &Client) -> Result<Vec<(u64, Job)>, ClientError> {
         };
         let now = client.job_status(&job.id()).await.ok();
         let now = now.filter(|now| now.is(JobState::Ready) && now.attempt == job.attempt);
-        let now = now.filter(|now| !is_rate_limited(&now.reason));
+        let now = now.filter(|now| {
+            !is_rate_limited(&now.reason) && !now.reason.contains(WAITS_FOR_REPEATABLE_CODE)
+        });
         stuck.extend(now.map(|job| (*ready, job)));
     }
     Ok(stuck)

@@ -72,7 +72,7 @@ pub(crate) async fn retry_form(request: Request) -> Result {
         return Ok(form(&job, "/retry", "Retry", effect, &risks));
     }
     if job.has_journal() && job.cron.is_empty() {
-        let effect = "This resumes the workflow as you. Steps that have succeeded don't run again. Nor does a failed step after which the workflow went on: for that, use \"Rerun from here\" in the timeline.";
+        let effect = "This resumes the workflow as you, together with the children that made it fail. Steps that have succeeded don't run again. Nor does a failed step after which the workflow went on: for that, use \"Rerun from here\" in the timeline.";
         return Ok(form(&job, "/retry", "Retry", effect, &risks));
     }
     let effect = "This resubmits the job as you, with the same arguments and options. Delays and dependencies are skipped, but a cron job waits for its next scheduled time. Side effects of earlier attempts may be repeated.";
@@ -81,8 +81,11 @@ pub(crate) async fn retry_form(request: Request) -> Result {
 
 pub(crate) async fn retry(request: Request) -> Result<Redirect> {
     let job = confirmed(&request).await?;
-    risks::check_accepted(&request, &retry_risks(&request, &job).await?)?;
-    request.client.retry_job_at(&job.id(), job.position).await?;
+    let force = risks::check_accepted(&request, &retry_risks(&request, &job).await?)?;
+    request
+        .client
+        .retry_job_at(&job.id(), job.position, force)
+        .await?;
     Ok(links::redirect(&links::job(&job.session_id, &job.name)))
 }
 

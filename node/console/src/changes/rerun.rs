@@ -65,9 +65,9 @@ pub(crate) async fn submit(request: Request) -> Result<Redirect> {
             job.id()
         )));
     }
-    risks::check_accepted(&request, &plan.risks)?;
+    let force = risks::check_accepted(&request, &plan.risks)?;
     client
-        .rerun_job(&job.id(), job.position, from, plan.risks.is_empty())
+        .rerun_job(&job.id(), job.position, from, force)
         .await?;
     Ok(links::redirect(&links::job(&job.session_id, &job.name)))
 }

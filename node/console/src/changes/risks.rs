@@ -3,14 +3,14 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use axum::http::StatusCode;
-use snakepit_client::describe_risks;
+use snakepit_client::{describe_risks, refuses_retry};
 use snakepit_proto::session::RetryRisk;
 
 use crate::html::{Block, Field, Form, Problem, Result, Table, Text};
 use crate::links;
 use crate::request::Request;
 
-/// A form, below the risks that its button accepts.
+/// A form, below the risks that its button accepts. No button accepts a risky child.
 pub(super) fn form(
     action: &'static str,
     button: &str,
@@ -27,20 +27,28 @@ pub(super) fn form(
         };
         vec![Text::bad(&risk.message), job]
     };
+    let table =
+        Table::new("Risks", &["Risk", "Related job"], risks.iter().map(row)).or("No risks.");
+    if refuses_retry(risks, true) {
+        return vec![
+            table,
+            Block::note("Retry its failed children first, and then this job."),
+        ];
+    }
     let fields = fields
         .into_iter()
         .chain([Field::hidden("risks", fingerprint(risks))]);
     vec![
-        Table::new("Risks", &["Risk", "Related job"], risks.iter().map(row)).or("No risks."),
+        table,
         Block::note("Continue only if you have checked that these risks are harmless."),
         Form::change(action, &format!("{button} anyway"), fields).into(),
     ]
 }
 
-/// Fails if there are other risks than the form has shown.
-pub(super) fn check_accepted(request: &Request, risks: &[RetryRisk]) -> Result<()> {
+/// Fails if there are other risks than the form has shown. Returns whether the retry needs `force`.
+pub(super) fn check_accepted(request: &Request, risks: &[RetryRisk]) -> Result<bool> {
     if risks.is_empty() || fingerprint(risks) == request.text("risks") {
-        return Ok(());
+        return Ok(!risks.is_empty());
     }
     let message = format!(
         "the job was not retried, because {}; hint: reload the form to review its risks",

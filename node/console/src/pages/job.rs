@@ -1,6 +1,7 @@
 //! A job: its state, its arguments and its result, its attempts and its steps.
 
 use snakepit_client::{Job, JobAttempt, JobId, JobState};
+use snakepit_machine::Payload;
 use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_proto::session::{JobStep, Submit};
 use snakepit_report::format::human_ms;
@@ -12,13 +13,19 @@ use crate::links::{self, link, session_link};
 use crate::live::{self, Subject};
 use crate::request::Request;
 
+/// Maximum number of events that are read to list the attempts before a retry. An attempt has about three.
+const EARLIER_EVENTS_MAX: usize = 60;
+
 pub(crate) async fn page(request: Request) -> Result {
     let id = id(&request)?;
     let live = live::start(&request, Subject::Jobs(&id.session)).await?;
     let job = request.client.job_details(&id).await?;
     // Only auditors can follow the links.
     let retried = request.client.retried_position(&job).await.ok().flatten();
-    let retried = retried.map(|position| earlier_job(&job, position));
+    let retried = match retried {
+        Some(position) => earlier_attempts(&request, &job, position).await,
+        None => Vec::new(),
+    };
     let headline = Block::Steps([vec![state(&job)], actions(&job)].concat());
     let summary = reason(&job)
         .into_iter()
@@ -216,16 +223,27 @@ fn arguments_and_result(job: &Job) -> Result<Vec<Block>> {
     Ok(blocks)
 }
 
-/// Leads to the job that a retry has repeated. `position` is that of its end.
-fn earlier_job(job: &Job, position: u64) -> Block {
-    let to = position.to_string();
-    let fields = [
-        ("tool", &*job.tool),
-        ("session", &*job.session_id),
-        ("to", &*to),
-    ];
-    let link = link("its earlier attempts", "/log", &fields);
-    Block::Text(Text::plain("This is a retry. The log has ") + link + ".")
+/// The attempts of the jobs that a retry has repeated. `position` is that of the last one's end.
+async fn earlier_attempts(request: &Request, job: &Job, position: u64) -> Vec<Block> {
+    let starts = request.client.earlier_starts(position, EARLIER_EVENTS_MAX);
+    let starts = starts.await.unwrap_or_default();
+    let rows = starts.iter().filter_map(|event| match &event.payload {
+        Payload::JobStarted(start) => Some(vec![
+            Text::time(event.time_ms),
+            call_link(&job.tool, &start.call_id, &job.session_id),
+        ]),
+        _ => None,
+    });
+    let end = Text::link(format!("event {position}"), links::event(position));
+    let table = Table::new(
+        "Before the retry",
+        &["Started earlier", "Earlier call"],
+        rows,
+    );
+    vec![
+        Block::Text(Text::plain("This is a retry of the job that ended with ") + end + "."),
+        table.or("No earlier attempts found."),
+    ]
 }
 
 /// The attempts, the newest one first.

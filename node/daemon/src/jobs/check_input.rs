@@ -73,6 +73,7 @@ impl Jobs {
             cluster_version: self.replica.machine_version(),
             now_ms: journal.now_ms,
             has_journal,
+            safe_defaults: self.has_safe_defaults(&row).await?,
             ..JobAttempt::default()
         };
         let call = Call {
@@ -121,6 +122,10 @@ impl CheckInput {
     /// Whether the whole journal fits into one message.
     pub(crate) fn is_complete(&self) -> bool {
         !self.journal.more
+    }
+
+    pub(crate) fn row(&self) -> &JobRow {
+        &self.row
     }
 
     pub(crate) fn is_cron(&self) -> bool {

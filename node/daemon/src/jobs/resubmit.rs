@@ -15,16 +15,14 @@ use snakepit_proto::session::{RerunJobRequest, RetryPlan};
 use snakepit_schedule::{cron, current_tool, is_scheduled};
 use snakepit_storage::{StateStore, StateView};
 
+use super::Jobs;
 use super::outline::{Outline, entry_at, journal_positions};
 use super::read::submit_event_at;
+use super::risks::CurrentTools;
 use super::submit::{digest_with_caller, submit_command};
-use super::{Jobs, risks};
 use crate::failure::{Failure, check_length};
 use crate::replica::job_effects::JobEffect;
 use crate::request::RequestContext;
-
-/// Whether a job's pool has dropped the job's tool, and has the given one.
-type IsRenamed<'a> = &'a (dyn Fn(&JobRow, &str) -> bool + Sync);
 
 /// What a retry would do.
 struct Retry {
@@ -35,13 +33,20 @@ struct Retry {
     cut: Option<CutJournal>,
 }
 
+impl Retry {
+    /// The entry that `from_step` stands for, or 0.
+    fn first_dropped(&self) -> u32 {
+        self.cut.as_ref().map_or(0, |cut| cut.start)
+    }
+}
+
 impl Jobs {
     /// Retries a job. A resubmitted one acts on behalf of the caller, and its original submitter keeps access.
     pub(crate) async fn retry_job(
         &self,
         context: &RequestContext,
         request: &RerunJobRequest,
-        is_renamed: IsRenamed<'_>,
+        tools: &dyn CurrentTools,
     ) -> Result<u64, Failure> {
         let (replica, session_id) = (&self.replica, &request.session_id);
         check_job_name(&request.name)?;
@@ -49,7 +54,7 @@ impl Jobs {
         // this attempt fail. So look for a stored answer both before resubmitting and after a rejection.
         let (index, answer) = match replica.stored_answer(context, session_id).await? {
             Some(stored) => stored,
-            None => match self.propose_retry(context, request, is_renamed).await {
+            None => match self.propose_retry(context, request, tools).await {
                 Err(refusal @ Failure::Rejected(_)) => {
                     let stored = replica.stored_answer(context, session_id).await?;
                     stored.ok_or(refusal)?
@@ -69,54 +74,81 @@ impl Jobs {
         &self,
         context: &RequestContext,
         request: &RerunJobRequest,
+        tools: &dyn CurrentTools,
     ) -> Result<(u64, RetryPlan), Failure> {
         check_job_name(&request.name)?;
         let retry = self.prepare_retry(context, request).await?;
-        Ok((retry.index, self.describe_retry(context, &retry).await?))
+        let mut plan = self.describe_retry(context, &retry, tools).await?;
+        let children = self
+            .child_retries(context, &retry.job, plan.from_entry, tools)
+            .await?;
+        plan.risks.splice(..0, children.risks);
+        plan.children = children.jobs.iter().map(|child| child.id()).collect();
+        Ok((retry.index, plan))
     }
 
+    /// The plan of a retry, without the children that it includes.
     async fn describe_retry(
         &self,
         context: &RequestContext,
         retry: &Retry,
+        tools: &dyn CurrentTools,
     ) -> Result<RetryPlan, Failure> {
-        let job = retry.job.clone();
-        let key = self.key_unless_erased(context, &job).await?;
-        let from_entry = retry.cut.as_ref().map_or(0, |cut| cut.start);
-        let mut risks = Vec::from_iter(self.parent_risk(context, &job).await);
-        let read = self.replica.read_view(move |state, rows| {
-            let positions = journal_positions(state, rows, &job)?;
-            let outline = Outline::read(state, &positions, key.as_deref())?;
-            let cut = match from_entry {
-                0 if job.state().is_open() => None,
-                0 => outline.final_failure(),
-                number => Some(number),
-            };
-            risks.extend(risks::of_job(state, rows, &job, &outline)?);
-            if let Some(cut) = cut {
-                risks.extend(risks::of_cut(state, rows, &outline, cut)?);
-            }
-            Ok(RetryPlan {
-                from_entry,
-                repeats: outline.repeats(cut),
-                risks,
-                risks_checked: true,
-            })
-        });
-        let mut plan = read.await?;
-        for risk in &mut plan.risks {
-            if let Some((_, session_id)) = risk.job.split_once('@')
-                && session_id != retry.job.session_id
-                && context.check_session(session_id).is_err()
-            {
-                *risk = risks::risk(
-                    "child",
-                    "",
-                    "the rerun can submit a second child to another session".into(),
-                );
+        let mut plan = self
+            .own_plan(context, &retry.job, retry.first_dropped(), tools)
+            .await?;
+        plan.risks
+            .splice(..0, self.parent_risk(context, &retry.job).await);
+        Ok(plan)
+    }
+
+    /// Fails if a retry is too risky. Returns the children to retry along with the job, each after its parent.
+    async fn check_risks(
+        &self,
+        context: &RequestContext,
+        retry: &Retry,
+        force: bool,
+        tools: &dyn CurrentTools,
+    ) -> Result<Vec<Arc<JobRow>>, Failure> {
+        let rows = self.replica.state.rows();
+        // A workflow knows what it has done, and retries exactly the job that it names.
+        if let Some(caller) = rows.job_of_call(&context.origin.call_id)?
+            && rows.workflow_of(&caller)?.is_some()
+        {
+            return Ok(Vec::new());
+        }
+        let children = self
+            .child_retries(context, &retry.job, retry.first_dropped(), tools)
+            .await?;
+        let mut risks = children.risks;
+        if !force {
+            // The state machine rejects the cut if the journal has grown since `prepare_retry`.
+            risks.extend(self.describe_retry(context, retry, tools).await?.risks);
+        }
+        match risks.is_empty() {
+            true => Ok(children.jobs),
+            false => Err(Rejection::refused(risky_retry_refusal(&retry.job.id(), &risks)).into()),
+        }
+    }
+
+    /// Resubmits children, the deepest first, so that no workflow resumes before its own children.
+    async fn retry_children(
+        &self,
+        context: &RequestContext,
+        children: &[Arc<JobRow>],
+        tools: &dyn CurrentTools,
+    ) -> Result<(), Failure> {
+        for child in children.iter().rev() {
+            let submit = self.resubmission(context, child, tools).await?;
+            let body = Body::CommitJobs(submit_command(&child.session_id, vec![submit]));
+            // The request's id belongs to the parent's retry.
+            match self.replica.propose_without_id(context, body).await {
+                // Another request has just retried it.
+                Err(Failure::Rejected(it)) if it.kind == RejectionKind::Conflict => {}
+                result => drop(result?),
             }
         }
-        Ok(plan)
+        Ok(())
     }
 
     /// Fails unless the caller can retry the job in this way.
@@ -153,24 +185,19 @@ impl Jobs {
         &self,
         context: &RequestContext,
         request: &RerunJobRequest,
-        is_renamed: IsRenamed<'_>,
+        tools: &dyn CurrentTools,
     ) -> Result<u64, Failure> {
         let replica = &self.replica;
         let retry = self.prepare_retry(context, request).await?;
-        if request.skip_risky {
-            // The state machine rejects the cut if the journal has grown since `prepare_retry`.
-            let risks = self.describe_retry(context, &retry).await?.risks;
-            if !risks.is_empty() {
-                return Err(
-                    Rejection::refused(risky_retry_refusal(&retry.job.id(), &risks)).into(),
-                );
-            }
-        }
+        let children = self
+            .check_risks(context, &retry, request.force, tools)
+            .await?;
         let Retry { job, cut, .. } = retry;
         let resubmit = match job.state().is_open() {
             true => None,
-            false => Some(self.resubmission(context, &job, is_renamed).await?),
+            false => Some(self.resubmission(context, &job, tools).await?),
         };
+        self.retry_children(context, &children, tools).await?;
         let (index, _) = match (cut, resubmit) {
             (Some(cut), resubmit) => {
                 let state =
@@ -202,7 +229,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
         job: &JobRow,
-        is_renamed: IsRenamed<'_>,
+        tools: &dyn CurrentTools,
     ) -> Result<SubmitJob, Failure> {
         let (replica, position) = (&self.replica, job.submitted);
         let submitted = replica
@@ -212,12 +239,14 @@ impl Jobs {
         let principal = &context.origin.principal.name;
         let is_same_caller = template.user == job.user && *principal == job.principal.name;
         let digest = submit_digest(&submitted.digest);
+        let marks = snakepit_machine::retry_mark(&submitted, job.submitted);
+        template.metadata.extend(marks);
         if job.serial && submitted.metadata.contains_key(SERIAL_GUESS) {
             template.metadata.insert(SERIAL_GUESS.into(), String::new());
         }
         // If a schedule's tool was renamed, its run would wait forever under the old name.
         let renamed_tool =
-            current_tool(&replica.state.rows(), job)?.filter(|tool| is_renamed(job, tool));
+            current_tool(&replica.state.rows(), job)?.filter(|tool| tools.has_renamed(job, tool));
         let now_ms = self.now_ms(context).await?;
         let is_due_run = submitted.due_ms <= now_ms && is_scheduled(&replica.state.rows(), job)?;
         Ok(SubmitJob {

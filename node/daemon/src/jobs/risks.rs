@@ -3,17 +3,30 @@
 //! A retry is risky unless it is known to be safe. A journal doesn't tell a compensation from other work, so every doubt
 //! counts. The in-memory client has the same rules in `python/src/snakepit/_testing/_risks.py`.
 
+use std::sync::Arc;
+
 use snakepit_machine::{EntryPhase, JobRow, JobRows as _, JobState};
-use snakepit_proto::session::RetryRisk;
+use snakepit_proto::session::{RetryPlan, RetryRisk};
 use snakepit_storage::{StateStore, StateView};
 
+use super::Jobs;
 use super::entry::{Effect, Entry, Kind, Outcome};
 use super::outline::{Outline, journal_positions};
 use super::superseded::{last_start, later_job};
 use crate::failure::Failure;
+use crate::request::RequestContext;
 
 /// Maximum number of risks that a cut reports.
-const RISKS_MAX: usize = 100;
+pub(super) const RISKS_MAX: usize = 100;
+
+/// What a retry must know about the code that would run a job now.
+pub(crate) trait CurrentTools: Sync {
+    /// Whether the job's pool has dropped the job's tool, and has `new_tool`.
+    fn has_renamed(&self, job: &JobRow, new_tool: &str) -> bool;
+
+    /// Whether the job could go to a version in which it isn't safe to repeat.
+    fn has_unrepeatable_code(&self, job: &JobRow) -> bool;
+}
 
 pub(super) fn risk(kind: &str, job: &str, message: String) -> RetryRisk {
     RetryRisk {
@@ -23,19 +36,65 @@ pub(super) fn risk(kind: &str, job: &str, message: String) -> RetryRisk {
     }
 }
 
+impl Jobs {
+    /// The plan of a retry, apart from the job's ancestors and the children that it includes. `from_entry` is 0 for a plain retry.
+    pub(super) async fn own_plan(
+        &self,
+        context: &RequestContext,
+        job: &Arc<JobRow>,
+        from_entry: u32,
+        tools: &dyn CurrentTools,
+    ) -> Result<RetryPlan, Failure> {
+        let key = self.key_unless_erased(context, job).await?;
+        let (row, has_unrepeatable_code) = (job.clone(), tools.has_unrepeatable_code(job));
+        let read = self.replica.read_view(move |state, rows| {
+            let positions = journal_positions(state, rows, &row)?;
+            let outline = Outline::read(state, &positions, key.as_deref())?;
+            let cut = match from_entry {
+                0 if row.state().is_open() => None,
+                0 => outline.final_failure(),
+                number => Some(number),
+            };
+            let mut risks = of_job(state, rows, &row, &outline, has_unrepeatable_code)?;
+            if let Some(cut) = cut {
+                risks.extend(of_cut(state, rows, &outline, cut)?);
+            }
+            Ok(RetryPlan {
+                from_entry,
+                repeats: outline.repeats(cut),
+                risks,
+                risks_checked: true,
+                children: Vec::new(),
+            })
+        });
+        let mut plan = read.await?;
+        for found in &mut plan.risks {
+            if let Some((_, session_id)) = found.job.split_once('@')
+                && session_id != job.session_id
+                && context.check_session(session_id).is_err()
+            {
+                let message = "the rerun can submit a second child to another session";
+                *found = risk("child", "", message.into());
+            }
+        }
+        Ok(plan)
+    }
+}
+
 /// The risks of running a job again, wherever its journal is cut.
-pub(super) fn of_job(
+fn of_job(
     state: &StateStore,
     rows: &StateView<'_>,
     job: &JobRow,
     outline: &Outline,
+    has_unrepeatable_code: bool,
 ) -> Result<Vec<RetryRisk>, Failure> {
     let mut risks = Vec::new();
     if let Some(later) = later_job(state, rows, job, None)? {
         let message = format!("the job {} may have superseded it", later.id());
         risks.push(risk("superseded", &later.id(), message));
     }
-    if has_run_unrepeatably(state, job)? {
+    if would_repeat_unsafely(state, job, has_unrepeatable_code)? {
         let message = "it has started, and isn't declared safe to repeat".to_owned();
         risks.push(risk("effect", "", message));
     }
@@ -48,16 +107,22 @@ pub(super) fn of_job(
 }
 
 /// Workflows are repeatable, and a cron job resumes with its next run.
-fn has_run_unrepeatably(state: &StateStore, job: &JobRow) -> Result<bool, Failure> {
+fn would_repeat_unsafely(
+    state: &StateStore,
+    job: &JobRow,
+    has_unrepeatable_code: bool,
+) -> Result<bool, Failure> {
     if job.state().is_open() || !job.cron.is_empty() {
         return Ok(false);
     }
     let start = last_start(state, job)?;
-    Ok(start.is_some_and(|start| !start.rules.is_some_and(|rules| rules.repeatable)))
+    Ok(start.is_some_and(|start| {
+        has_unrepeatable_code || !start.rules.is_some_and(|rules| rules.repeatable)
+    }))
 }
 
 /// The risks of dropping a job's operations from entry `cut` on.
-pub(super) fn of_cut(
+fn of_cut(
     state: &StateStore,
     rows: &StateView<'_>,
     outline: &Outline,

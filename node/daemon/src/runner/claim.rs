@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::JobExecutor;
 use super::handover::tried_codes;
-use super::preference::{Fit, is_retry};
+use super::preference::Fit;
 use super::rules::{merge_rules, rate_of};
 use crate::failure::Failure;
 use crate::jobs::Parameters;
@@ -121,12 +121,12 @@ impl JobExecutor {
         let versions = self.catalog.versions(&row.tool, &row.pool, rules);
         let own = versions.iter().find(|it| is_own(it.node, &it.pool, it.id));
         let rules = own.ok_or(Start::Skip)?.value;
-        if view_of(job.version, &versions) != 0 {
-            Box::pin(self.check_is_preferred(job)).await?;
+        let has_others = |it: &Version<_>| !it.only_calls && it.id != job.version;
+        if row.is_retry() && !rules.repeatable {
+            return Err(Start::Unsuited(view_of(job.version, &versions)));
         }
-        // The code that has asked for this retry may be so new that its node hasn't reported it yet.
-        if !rules.repeatable && is_retry(row) && !self.knows_code_of_last_attempt(job) {
-            return Err(Start::Skip);
+        if versions.iter().any(has_others) {
+            Box::pin(self.check_is_preferred(job)).await?;
         }
         Ok(rules)
     }
@@ -167,20 +167,11 @@ impl JobExecutor {
             }
         };
         match versions.iter().find(|it| it.id == job.version).map(fit) {
-            Some(own) if own.yields_to(versions.iter().map(fit), is_retry(row)) => {
+            Some(own) if own.declines(versions.iter().map(fit), row.is_retry()) => {
                 Err(Start::Unsuited(view))
             }
             _ => Ok(()),
         }
-    }
-
-    fn knows_code_of_last_attempt(&self, job: &ReadyJob) -> bool {
-        let age_ms = self
-            .replica
-            .group
-            .now_ms()
-            .saturating_sub(job.row.started_ms);
-        Duration::from_millis(age_ms) >= REPORT_AGE_MAX && self.catalog.peers.have_all_been_polled()
     }
 
     /// Whether this node may empty a worker for a job that must run alone. If all did, the whole fleet could stand still. They

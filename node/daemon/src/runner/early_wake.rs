@@ -1,7 +1,7 @@
-//! Covers the entries that old workers record after a deploy has checked their journal. With `protect_jobs`, such a workflow
+//! Covers the entries that old workers record after a deploy has checked their journal. Such a workflow
 //! wakes soon, so that it blocks right after the deploy instead of weeks later.
 
-use snakepit_machine::{EndCall, Release, RowsExt as _, Suspension, WorkerLabel, json};
+use snakepit_machine::{EndCall, RowsExt as _, Suspension, WorkerLabel};
 use snakepit_proto::release_id;
 
 use crate::failure::Failure;
@@ -24,12 +24,8 @@ pub(super) fn limit_pause(
     let mut live = releases
         .flat_map(|it| [&it.current, &it.candidate])
         .flatten();
-    if live.any(|it| release_id(&it.digest) != code && protects_jobs(it)) {
+    if live.any(|it| release_id(&it.digest) != code) {
         *wake_ms = (*wake_ms).min(replica.group.now_ms() + PAUSE_MS_MAX);
     }
     Ok(())
-}
-
-fn protects_jobs(release: &Release) -> bool {
-    json::read(&release.definition_json).is_ok_and(|it| it["protect_jobs"] == true)
 }

@@ -11,7 +11,7 @@ use snakepit_pool::Provider;
 
 use super::JobExecutor;
 use super::outcome::AttemptOutcome;
-use super::preference::{Fit, is_retry};
+use super::preference::Fit;
 use super::rules::merge_rules;
 use crate::tools::{Catalog, Version};
 
@@ -19,6 +19,8 @@ const TRIED: &str = "tried with code ";
 const BLOCKED: &str = "blocked: ";
 /// The most versions that a job tries, because a reason's length is limited.
 const TRIES_MAX: usize = 16;
+/// The pause of a rejected job while another version may be reconnecting.
+const RECONNECT_PAUSE_MS: u64 = 2_000;
 
 /// The code identities that could not run a job in its last attempts.
 pub(super) fn tried_codes(job: &JobRow) -> BTreeSet<String> {
@@ -49,7 +51,7 @@ pub(super) fn has_untried_code(catalog: &Catalog, job: &JobRow, tried: &BTreeSet
         was_tried: tried.contains(&it.code),
         mismatches: false,
     });
-    let is_preferred = |fit: Fit| !fit.was_tried && !fit.yields_to(fits.clone(), is_retry(job));
+    let is_preferred = |fit: Fit| !fit.was_tried && !fit.declines(fits.clone(), job.is_retry());
     tried.len() < TRIES_MAX && fits.clone().any(is_preferred)
 }
 
@@ -75,6 +77,8 @@ impl JobExecutor {
             let peers = &self.catalog.peers;
             peers.wait_for_new_reports(&job.tool, &job.pool).await;
         }
+        // In this order, a version that connects meanwhile counts as one or the other.
+        let is_reconnecting = self.catalog.has_reconnecting_code(&job.tool, &job.pool);
         let has_other_code = find_other_code();
         match &mut outcome.suspension {
             Some((suspension, reason)) if has_other_code => {
@@ -91,10 +95,17 @@ impl JobExecutor {
                 *reason = format!("{BLOCKED}{}", describe(&tried, reason));
             }
             None if has_other_code => {
-                outcome.is_handed_over = true;
+                outcome.handover_ms = Some(0);
                 outcome.reason = describe(
                     &tried,
                     "the arguments were rejected, so other code will run it",
+                );
+            }
+            None if is_reconnecting => {
+                outcome.handover_ms = Some(RECONNECT_PAUSE_MS);
+                outcome.reason = describe(
+                    &tried,
+                    "the arguments were rejected, but other code may be reconnecting",
                 );
             }
             _ => {}

@@ -24,8 +24,8 @@ pub(super) struct AttemptOutcome {
     pub(super) is_outdated: bool,
     /// Whether the run conflicted with another writer, and will be repeated.
     pub(super) has_conflict: bool,
-    /// Whether the worker has rejected the arguments, and one with other code gets the job.
-    pub(super) is_handed_over: bool,
+    /// If the worker has rejected the arguments, and one with other code may accept them: the pause before the next attempt.
+    pub(super) handover_ms: Option<u64>,
     /// The delay before the first retry, according to the version of the tool that ran.
     pub(super) retry_delay_ms: Option<u64>,
     /// Why the run failed, if the result doesn't say.
@@ -85,7 +85,7 @@ impl AttemptOutcome {
                 .and_then(|error| Some((error.wait?, error.retry_after_ms.unwrap_or(0)))),
             is_outdated: std::mem::take(&mut response.outdated),
             has_conflict: false,
-            is_handed_over: false,
+            handover_ms: None,
             retry_delay_ms: None,
             failed_step: response.metadata.remove("snakepit.failed_step"),
             result: Ok(response),
@@ -114,13 +114,16 @@ impl AttemptOutcome {
     /// contain values.
     pub(super) fn reject(&mut self, rejection: &Rejection, reason: &str) {
         (self.changes, self.wait) = (Bytes::new(), None);
-        (self.suspension, self.is_handed_over) = (None, false);
+        (self.suspension, self.handover_ms) = (None, None);
         reason.clone_into(&mut self.reason);
         if let Ok(response) = &mut self.result {
             *response = rejected_response(std::mem::take(response), rejection);
             if let Some(error) = &mut response.error {
-                // A retry would most likely be just as invalid.
-                error.no_retry = rejection.kind == RejectionKind::Invalid;
+                // A retry would repeat the tool's effects, and most likely be rejected too.
+                error.no_retry = matches!(
+                    rejection.kind,
+                    RejectionKind::Invalid | RejectionKind::Denied
+                );
             }
         }
     }

@@ -78,14 +78,18 @@ impl JobExecutor {
         let postponement_count = row.attempts.saturating_sub(row.failures + row.losses + 1);
         // Beyond the limit, or in an older cluster, a postponement is an ordinary failure. Waits have no such limit, because
         // other callers decide how often they wake.
-        if let Some((_, timeout_ms)) = outcome.wait {
+        if let Some((ref wait, timeout_ms)) = outcome.wait {
+            if wait.has_skipped {
+                decision.reason = snakepit_machine::JobWait::NewWrite.to_string();
+            }
             (decision.outcome, decision.retry_after_ms) =
                 (EndAttempt::LATER.into(), Some(timeout_ms));
         } else if let Some((_, reason)) = &outcome.suspension {
             decision.outcome = EndAttempt::LATER.into();
             decision.reason.clone_from(reason);
-        } else if outcome.is_handed_over {
-            (decision.outcome, decision.retry_after_ms) = (EndAttempt::LATER.into(), Some(0));
+        } else if let Some(pause_ms) = outcome.handover_ms {
+            (decision.outcome, decision.retry_after_ms) =
+                (EndAttempt::LATER.into(), Some(pause_ms));
         } else if outcome.wants_postponement() && postponement_count < POSTPONEMENTS_MAX {
             let delay_ms = outcome.retry_after_ms(initial_delay_ms, postponement_count);
             decision.retry_after_ms = delay_ms.map(|ms| ms.min(POSTPONED_MS_MAX));
@@ -232,10 +236,10 @@ pub(super) fn lost_attempt(failure: &Failure, attempt: &Attempt, group_max: Opti
     let is_last = losses >= attempt.rules.losses_max();
     Stop::Lost(match (attempt.rules.repeatable, is_last) {
         (false, _) => format!(
-            "{cause}; hint: check what the job has done before you use snakepit job retry; with idempotent=True, it starts again by itself"
+            "{cause}; hint: check what the job has done before you use snakepit job retry --force; with idempotent=True, it starts again by itself"
         ),
         (true, true) => format!(
-            "the job was lost {losses} times: {cause}; hint: see snakepit worker ls --wide, and then use snakepit job retry --skip-risky"
+            "the job was lost {losses} times: {cause}; hint: see snakepit worker ls --wide, and then use snakepit job retry"
         ),
         (true, false) => with_suspect_group(group_max, cause),
     })

@@ -5,6 +5,8 @@ use snakepit_machine::{JOB_RETRIES_MAX, JobRules, Rate};
 use snakepit_pool::Provider;
 use snakepit_proto::bridge::Durable;
 
+use crate::tools::is_repeatable;
+
 /// The default timeout of an attempt.
 const DEFAULT_TIMEOUT_MS: u64 = 24 * 60 * 60 * 1_000;
 /// A tool may declare any timeout, but a longer one would overflow the clock.
@@ -18,14 +20,8 @@ pub(super) fn rate_of(rules: Durable) -> Option<Rate> {
 pub(super) fn merge_rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
     let durable = tool.durable().unwrap_or_default();
     let retries = JOB_RETRIES_MAX.min(options.retries.unwrap_or(durable.retries));
-    let is_marked = tool.mark("idempotent") == Some("true");
-    let is_atomic = tool.spec.is_some_and(|spec| spec.atomic);
-    let is_workflow = tool.mark("snakepit.workflow") == Some("true");
     JobRules {
-        repeatable: is_atomic
-            || is_workflow
-            || retries > 0
-            || options.idempotent.unwrap_or(is_marked),
+        repeatable: is_repeatable(tool.spec, options),
         retries,
         timeout_ms: match options.timeout_ms.unwrap_or(durable.timeout_ms) {
             0 => DEFAULT_TIMEOUT_MS,

@@ -94,11 +94,8 @@ impl Catalog {
 
 /// The [view](snakepit_raft::Workers::view) of the version `own`, which is among these.
 pub(crate) fn view_of<T>(own: u64, versions: &[Version<T>]) -> u64 {
-    let for_jobs = || versions.iter().filter(|it| !it.only_calls);
-    if for_jobs().all(|it| it.id == own) {
-        return 0;
-    }
-    let known = BTreeSet::from_iter(for_jobs().map(|it| (&it.pool, it.id, &it.code)));
+    let for_jobs = versions.iter().filter(|it| !it.only_calls);
+    let known = BTreeSet::from_iter(for_jobs.map(|it| (&it.pool, it.id, &it.code)));
     BuildHasherDefault::<DefaultHasher>::default()
         .hash_one((own, known))
         .max(1)

@@ -28,13 +28,15 @@ _RESTARTED_WAITS: Final = {
 }
 
 
-class _Outline:
+class Outline:
     """The entries of a journal that still count. The other attributes are by the keys of operations."""
 
     def __init__(self, job: Stored) -> None:
         self.entries: list[Entry] = []
         self.children: dict[str, list[str]] = {}
         self.observed: dict[str, list[str]] = {}
+        # By key and job id: the position of the job that a wait is for, or 0.
+        self.pins: dict[tuple[str, str], int] = {}
         remaining = {entry.number for entry in job.journal.remaining()}
         for stored in job.journal.entries:
             entry = _decode(stored)
@@ -49,6 +51,7 @@ class _Outline:
         observed = self.observed.setdefault(entry.key, [])
         children += [f"{name}@{session_id}" for name in stored.children]
         observed += [f"{name}@{session_id}" for name in stored.wait.jobs]
+        self.pins.update({(entry.key, f"{name}@{session_id}"): at for name, at in stored.wait.jobs.items()})
         (children if entry.kind == "relay" else observed).extend(entry.jobs)
 
     def may_observe(self, entry: Entry, job_id: str) -> bool:
@@ -62,17 +65,18 @@ class _Outline:
         return (is_step or is_write or entry.kind in ("relay", "ask")) and self.outcomes[entry.key] == "ok"
 
 
-def find(jobs: Jobs, job: Stored, from_entry: int) -> Iterator[RetryRisk]:
+def find(jobs: Jobs, job: Stored, from_entry: int, *, checks_ancestors: bool = True) -> Iterator[RetryRisk]:
     """The risks of a rerun from this entry, or with 0 of a plain retry."""
-    if (risk := _of_ancestors(jobs, job)) is not None:
+    if checks_ancestors and (risk := _of_ancestors(jobs, job)) is not None:
         yield risk
     if (later := _later_job(jobs, job)) is not None:
         message = f"the job {later.id} may have superseded it"
         yield RetryRisk(kind="superseded", job=later.id, message=message)
     if not job.is_open and job.has_started and not job.is_repeatable:
         yield RetryRisk(kind="effect", message="it has started, and isn't declared safe to repeat")
-    if from_entry:
-        yield from _of_cut(jobs, _Outline(job), from_entry)
+    outline = Outline(job)
+    if cut := from_entry or (0 if job.is_open else final_failure(outline.entries)):
+        yield from _of_cut(jobs, outline, cut)
 
 
 def _later_job(jobs: Jobs, job: Stored) -> Stored | None:
@@ -89,7 +93,7 @@ def _later_job(jobs: Jobs, job: Stored) -> Stored | None:
     return None
 
 
-def _of_cut(jobs: Jobs, outline: _Outline, cut: int) -> list[RetryRisk]:
+def _of_cut(jobs: Jobs, outline: Outline, cut: int) -> list[RetryRisk]:
     risks = []
     has_read = False
     for entry in outline.entries:
@@ -129,7 +133,7 @@ def _progress(child: Stored | None) -> str:
         return "stays open"
     if child.shown.state == "succeeded":
         return "has succeeded"
-    outline = _Outline(child)
+    outline = Outline(child)
     if any(map(outline.has_had_effect, outline.operations)):
         return "has done part of its work"
     return "may have had an effect" if child.shown.state == "failed" else ""
@@ -155,7 +159,7 @@ def _of_ancestors(jobs: Jobs, job: Stored) -> RetryRisk | None:
 
 
 def _moved_on(parent: Stored, child: str, *, is_outcome_replaced: bool) -> str:
-    outline = _Outline(parent)
+    outline = Outline(parent)
     keys = {key for key, ids in (*outline.children.items(), *outline.observed.items()) if child in ids}
     since = max((entry.number for entry in outline.operations if entry.key in keys), default=0)
     if not since and keys:
@@ -184,7 +188,7 @@ def _moved_on(parent: Stored, child: str, *, is_outcome_replaced: bool) -> str:
     return ""
 
 
-def _has_acted_after_news(parent: _Outline, child: str, since: int) -> bool:
+def _has_acted_after_news(parent: Outline, child: str, since: int) -> bool:
     def is_news(end: Entry) -> bool:
         has_waited = end.kind in ("timer", "signal", "ask") and _outcome(end) == "ok" and end.number > since
         return has_waited or (end.number > submitted and parent.may_observe(end, child))

@@ -105,7 +105,8 @@ async def _start(session: AsyncSession, tool: str, body: Body, **options: Any) -
 
 async def _retry(job: AsyncJob[Any]) -> None:
     try:
-        await job.retry()
+        # The user has asked for this turn again, whatever it has done so far.
+        await job.retry(force=True)
     except errors.Refused:
         if (await job.status()).state in _RETRYABLE:
             raise

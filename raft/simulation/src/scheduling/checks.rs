@@ -64,9 +64,10 @@ pub(super) async fn watch(world: &World, nodes: &[Arc<Node>], jobs: &Jobs) -> St
         for (id, job) in lock(jobs).iter() {
             let row = state.read(|rows| rows.open_job(job.user, &job.name));
             let row = row.ok().flatten();
-            // An exclusive job waits for the others, and a suspect for the extra worker.
+            // An exclusive job waits for the others, a suspect for the extra worker, and a retry for repeatable code.
             let could_run = row.as_ref().is_some_and(|row| {
-                row.place == JobPlace::Ready && row.losses == 0 && job.work.tool != Tool::Exclusive
+                let has_to_wait = row.losses > 0 || (job.raises && row.is_retry());
+                row.place == JobPlace::Ready && !has_to_wait && job.work.tool != Tool::Exclusive
             });
             let ready = conditions.held_for(format!("ready {id}"), could_run, now);
             if ready.min(idle_for_jobs) > JOB_WAIT_MAX {

@@ -17,7 +17,7 @@ use snakepit_proto::capacity::JobCapacity;
 use tokio::sync::oneshot;
 
 use super::node::Node;
-use super::preference::{Fit, is_retry};
+use super::preference::Fit;
 use crate::clients::propose;
 use crate::world::{World, lock};
 
@@ -185,11 +185,8 @@ impl Workers for NodeWorkers {
     }
 
     fn view(&self, version: u64, _: &str) -> u64 {
-        match self.known_versions() {
-            known if known.len() < 2 => 0,
-            known => BuildHasherDefault::<DefaultHasher>::default()
-                .hash_one((version, Vec::from_iter(known.iter().map(|it| it.0)))),
-        }
+        let known = Vec::from_iter(self.known_versions().iter().map(|it| it.0));
+        BuildHasherDefault::<DefaultHasher>::default().hash_one((version, known))
     }
 
     async fn capacity(&self, _: &str, version: u64) -> JobCapacity {
@@ -223,7 +220,7 @@ impl Workers for NodeWorkers {
             return Start::Skip;
         };
         let others = self.known_versions().into_iter().map(|it| job.fit(it.1));
-        if job.fit(code).yields_to(others, is_retry(&ready.row)) {
+        if job.fit(code).declines(others, ready.row.is_retry()) {
             return Start::Unsuited(self.view(ready.version, ""));
         }
         let rules = JobRules {

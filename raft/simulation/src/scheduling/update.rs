@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use simulated_raft::simulation::sleep;
-use snakepit_machine::JobRows as _;
+use snakepit_machine::{JobPlace, JobRows as _};
 use snakepit_pool::model::Code::{self, New, Old};
 use snakepit_pool::model::{FOREVER, Tool, Work};
 
@@ -70,6 +70,11 @@ pub(super) async fn run(seed: u64, scenario: usize) -> Result<Cluster, String> {
         )
         .await?;
     }
+    let stranded = Job {
+        raises: true,
+        ..job(50, Tool::Slow, FOREVER, Some(New))
+    };
+    start_within(&cluster, std::slice::from_ref(&stranded), DETOUR_MAX).await?;
     let backlog = Vec::from_iter((100..160).map(|it| job(it, Tool::Wait, FOREVER, Some(New))));
     submit(&cluster, &backlog).await?;
     let others = Vec::from_iter((200..205).map(|it| job(it, Tool::Wait, ms(10), None)));
@@ -81,6 +86,15 @@ pub(super) async fn run(seed: u64, scenario: usize) -> Result<Cluster, String> {
     }
     sleep(ms(5_000)).await;
     let state = cluster.world.machines()[&1].state.clone();
+    // The old code must not repeat the attempt that was lost with the new one.
+    match state.read(|rows| rows.job(stranded.user, &stranded.name)) {
+        Ok(Some(row)) if row.place == JobPlace::Ready => {}
+        row => {
+            return Err(format!(
+                "a retry hasn't waited for repeatable code: {row:?}"
+            ));
+        }
+    }
     match state.read(|rows| rows.tool_jobs("Wait")) {
         Ok(jobs) if jobs.ready == 0 => Ok(cluster),
         jobs => Err(format!("jobs wait for a version that has gone: {jobs:?}")),

@@ -1,11 +1,13 @@
 //! `snakepit job retry --all`, `job cancel --all` and `job stop --all`: change all jobs that match the filters of `job ls`.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
-use snakepit_client::{BulkAction, BulkOrder, Client, ClientError, Job, JobId, JobState};
+use snakepit_client::{
+    BulkAction, BulkOrder, Client, ClientError, Job, JobId, JobState, RISKY_CHILD,
+};
 use snakepit_proto::session::RetryPlan;
 use snakepit_report::format::counted;
 
@@ -17,6 +19,7 @@ use crate::{Context, Result, failed, note};
 /// Maximum number of concurrent requests, where their order does not matter.
 const REQUESTS_MAX: usize = 64;
 const AGAIN_HINT: &str = "fix the causes listed above, and run the command again";
+const SKIPPED_HINT: &str = "check their risks, and retry each harmless one with --force, children first; to accept that jobs are skipped, pass --skip-risky";
 const RERUN_HINT: &str =
     "retry these jobs by id, because the same command could rerun the others a second time";
 
@@ -25,8 +28,11 @@ pub(super) async fn retry(context: &Context, client: &Client, args: &RetryArgs) 
     let action = from.map_or(BulkAction::Retry, |_| BulkAction::Rerun);
     let (mut jobs, order) = find_in_order(context, client, selection, action).await?;
     if args.dry_run || from.is_some() {
-        let plans = plan(client, jobs, args).await?;
+        let mut plans = plan(client, jobs, args).await?;
         if args.dry_run {
+            if args.force {
+                drop_risks_of_selected_children(&mut plans);
+            }
             return print_dry_run(context, &plans, args);
         }
         jobs = plans.into_iter().map(|(job, _)| job).collect();
@@ -36,8 +42,9 @@ pub(super) async fn retry(context: &Context, client: &Client, args: &RetryArgs) 
     for job in &jobs {
         let id = job.id();
         let retry = async {
-            let risks = args.retry(client, &id, job.position).await?;
-            args.note_risks(&id, &risks);
+            let plan = args.retry(client, &id, job.position).await?;
+            args.note_plan(&id, &plan);
+            let risks = plan.risks;
             if !risks.is_empty() {
                 let mut outcomes = report.outcomes.borrow_mut();
                 outcomes
@@ -53,19 +60,32 @@ pub(super) async fn retry(context: &Context, client: &Client, args: &RetryArgs) 
         report.change(&id, retry).await;
     }
     let hint = from.map_or(AGAIN_HINT, |_| RERUN_HINT);
-    report.finish(&jobs, selection, hint)
+    let skipped = report.outcomes.borrow().skipped.len() as u64;
+    report.finish(&jobs, selection, hint)?;
+    if skipped > 0 && !args.skip_risky {
+        return Err(failed!("skipped {}", counted(skipped, "risky job")).hint(SKIPPED_HINT));
+    }
+    Ok(())
+}
+
+/// A forced bulk retry gets to the selected children first, so they won't stop their parents.
+fn drop_risks_of_selected_children(plans: &mut [(Job, RetryPlan)]) {
+    let selected: HashSet<_> = plans.iter().map(|(job, _)| job.id().to_string()).collect();
+    for (_, plan) in plans {
+        plan.risks
+            .retain(|risk| risk.kind != RISKY_CHILD || !selected.contains(&risk.job));
+    }
 }
 
 fn print_dry_run(context: &Context, plans: &[(Job, RetryPlan)], args: &RetryArgs) -> Result {
     tables::plans(context, plans, args)?;
     for (job, plan) in plans {
-        args.note_risks(&job.id(), &plan.risks);
+        args.note_plan(&job.id(), plan);
     }
-    let risky = plans.iter().filter(|(_, plan)| !plan.risks.is_empty());
-    let (count, remark) = match risky.count() {
+    let skipped = plans.iter().filter(|(_, plan)| args.skips(&plan.risks));
+    let (count, remark) = match skipped.count() {
         0 => (plans.len(), String::new()),
-        risky if args.skip_risky => (plans.len() - risky, format!(", and skip {risky}")),
-        risky => (plans.len(), format!("; --skip-risky would skip {risky}")),
+        skipped => (plans.len() - skipped, format!(", and skip {skipped}")),
     };
     note!(
         "dry run: this would resubmit {}{remark}",

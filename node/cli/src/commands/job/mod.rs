@@ -84,11 +84,14 @@ pub(crate) enum Verb {
     /// cancelled ones. Jobs go in submission order, each after the jobs that it waits for. Exits with 1 if some jobs
     /// were not resubmitted.
     ///
-    /// A failed workflow resumes at its failure, a blocked one gets another attempt, and a waiting one skips the backoff
-    /// of its steps.
+    /// A failed workflow resumes at its failure, together with the children that caused it. A blocked one gets another
+    /// attempt, and a waiting one skips the backoff of its steps.
+    ///
+    /// A risky retry is refused without --force. With --all, risky jobs are skipped, and the exit code is 1 unless you
+    /// pass --skip-risky.
     ///
     /// With --from, an admin can rerun any workflow that is not running. Later steps run again, with new idempotency keys
-    /// if they had succeeded, so use --skip-risky, or check --dry-run first.
+    /// if they had succeeded, which needs --force.
     /// With --all, jobs that did not reach the step are left alone.
     Retry(RetryArgs),
     /// Stop starting jobs; running jobs continue, and you can still submit new ones
@@ -185,6 +188,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
 }
 
 async fn list(context: &Context, client: &Client, args: ListArgs) -> Result {
+    client.read_clock().await?;
     let query = args.filters.query(args.session.as_deref());
     let limit = or_unlimited(args.limit);
     let jobs = client
@@ -296,8 +300,8 @@ fn print_change(context: &Context, id: &JobId, field: &str, sentence: Option<Str
 }
 
 async fn retry(context: &Context, client: &Client, id: &JobId, args: &RetryArgs) -> Result {
-    let risks = match args.retry(client, id, 0).await {
-        Ok(risks) => risks,
+    let plan = match args.retry(client, id, 0).await {
+        Ok(plan) => plan,
         Err(ClientError::Refused(_))
             if args.from.is_none() && client.job_status(id).await.as_ref().is_ok_and(repeats) =>
         {
@@ -309,19 +313,23 @@ async fn retry(context: &Context, client: &Client, id: &JobId, args: &RetryArgs)
         }
         Err(error) => return Err(failure(id)(error)),
     };
-    if args.skips(&risks) {
+    let risks = &plan.risks;
+    if args.skips(risks) {
         return Err(
-            ClientError::Refused(risky_retry_refusal(&id.to_string(), &risks).into()).into(),
+            ClientError::Refused(risky_retry_refusal(&id.to_string(), risks).into()).into(),
         );
     }
-    args.note_risks(id, &risks);
+    args.note_plan(id, &plan);
     let sentence = match &args.from {
         Some(from) => format!("{id} runs again from {from}"),
         None => format!("resubmitted {id}"),
     };
     let mut json = json!({ "id": id.to_string() });
     if !risks.is_empty() {
-        json["risks"] = tables::risks_json(&risks);
+        json["risks"] = tables::risks_json(risks);
+    }
+    if !plan.children.is_empty() {
+        json["children"] = json!(plan.children);
     }
     context.done(&sentence, &json)
 }
@@ -335,7 +343,7 @@ async fn plan_retry(context: &Context, client: &Client, id: &JobId, args: &Retry
         }
     }
     tables::plan(context, &job, &plan, args)?;
-    args.note_risks(id, &plan.risks);
+    args.note_plan(id, &plan);
     match plan.from_entry {
         _ if args.skips(&plan.risks) => note!("dry run: this would not retry {id}"),
         0 => note!("dry run: this would retry {id}"),

@@ -3,9 +3,9 @@
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 use snakepit_client::{BulkAction, Client, Job, JobFilter, JobId, JobQuery, JobState};
 use snakepit_report::format::counted;
-use snakepit_report::times::time_ms;
 
 use super::Target;
+use crate::input::{Time, time_ms};
 use crate::shared::{job_search, user_filter};
 use crate::{Context, Error, Result, note};
 
@@ -28,11 +28,11 @@ pub(crate) struct Filters {
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "TEXT")]
     reason: Option<String>,
     /// Only jobs that finished since this time or duration ago; for unfinished jobs, the submission counts
-    #[arg(long, value_parser = time_ms, value_name = "TIME")]
-    since: Option<u64>,
+    #[arg(long, value_name = "TIME")]
+    since: Option<Time>,
     /// Only jobs that finished before this time or duration ago; for unfinished jobs, the submission counts
-    #[arg(long, value_parser = time_ms, value_name = "TIME")]
-    until: Option<u64>,
+    #[arg(long, value_name = "TIME")]
+    until: Option<Time>,
     /// Only jobs currently running on this node
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
     node: Option<u64>,
@@ -55,8 +55,8 @@ impl Filters {
                 user: self.user.clone().unwrap_or_default(),
                 name: self.name.clone().unwrap_or_default(),
                 reason: self.reason.clone().unwrap_or_default(),
-                since_ms: self.since.unwrap_or_default(),
-                until_ms: self.until.map_or(0, |ms| ms.max(1)),
+                since_ms: self.since.map_or(0, time_ms),
+                until_ms: self.until.map_or(0, time_ms),
             },
             ..JobQuery::default()
         }
@@ -64,6 +64,9 @@ impl Filters {
 
     /// Say so if `--principal` was mistaken for a filter.
     pub(super) fn note_others(&self, context: &Context, jobs: &[Job]) {
+        // An inbox does depend on the principal, and its questions come from the jobs of others.
+        let is_inbox = self.state.iter().any(|state| state == "asking");
+        let jobs = if is_inbox { &[] } else { jobs };
         let principals = jobs.iter().map(|job| job.principal.as_str());
         user_filter::note_others(
             context,
@@ -118,6 +121,7 @@ impl Selection {
         client: &Client,
         action: BulkAction,
     ) -> Result<Vec<Job>> {
+        client.read_clock().await?;
         let mut query = self.filters.query(self.session.as_deref());
         let states = action.states();
         if let Some(state) = query

@@ -285,6 +285,9 @@ fn plan_json(job: &Job, plan: &RetryPlan, args: &RetryArgs) -> Json {
     json["repeats"] = objects(REPEATS, &plan.repeats).into();
     json["risks"] = plan.risks_checked.then(|| risks_json(&plan.risks)).into();
     json["skipped"] = args.skips(&plan.risks).into();
+    if !plan.children.is_empty() {
+        json["children"] = json!(plan.children);
+    }
     json
 }
 

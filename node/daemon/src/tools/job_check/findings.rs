@@ -14,14 +14,12 @@ use super::job::Job;
 const GROUPS_MAX: usize = 100;
 const TEXT_CHARS_MAX: usize = 500;
 
-/// Which setting lets a finding stop a deploy.
+/// Every finding but a note stops a deploy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Severity {
-    /// None.
     Note,
-    /// `protect_jobs_strict`.
+    /// The check can't tell whether the release breaks the job.
     Unverified,
-    /// `protect_jobs`.
     NewlyBroken,
 }
 

@@ -12,6 +12,7 @@ use super::job::Job;
 use super::{JobChecker, PASS_TIMEOUT, verdicts};
 use crate::failure::Failure;
 use crate::jobs::CheckInput;
+use crate::tools::repeatable::is_repeatable;
 
 /// The timeout for loading one job, and for its replay.
 const JOB_TIMEOUT: Duration = Duration::from_secs(10);
@@ -169,6 +170,10 @@ async fn ask(
         };
         return Ok(Some(verdicts::new(Wait, reason)));
     };
+    if input.row().is_retry() && !is_repeatable(Some(tool), &input.row().options) {
+        let reason = "the job is due for a retry, but this code doesn't declare its tool safe to repeat; hint: keep retries or idempotent until such jobs have ended, or cancel them";
+        return Ok(Some(verdicts::new(Wait, reason)));
+    }
     if let Some(problem) = input.find_mismatch(tool) {
         let reason =
             format!("the tool {problem}; hint: keep old parameters, and give new ones a default");

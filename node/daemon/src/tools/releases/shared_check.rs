@@ -42,7 +42,7 @@ pub(super) async fn run(
     *status.locked() = check;
 }
 
-/// Why `protect_jobs` stops a deploy with these findings, if it does.
+/// Why these findings stop a deploy, if they show that it would break jobs.
 pub(super) fn refusal(check: &JobCheck) -> Option<String> {
     let count = check
         .findings
@@ -52,13 +52,13 @@ pub(super) fn refusal(check: &JobCheck) -> Option<String> {
         .sum();
     (count > 0).then(|| {
         format!(
-            "stopped by protect_jobs, because the release would break {}; hint: change the code, or deploy it anyway with `--set protect_jobs=false`",
+            "stopped, because the release would break {}; hint: change the code, or deploy it anyway with --force",
             counted(count, "open job")
         )
     })
 }
 
-/// Why `protect_jobs_strict` stops a deploy, if it does. There is no `check` if the jobs couldn't be listed.
+/// Why a deploy stops, if jobs could not be verified. There is no `check` if the jobs couldn't be listed.
 pub(super) fn strict_refusal(check: Option<&JobCheck>) -> Option<String> {
     let jobs = match check.filter(|it| it.is_done) {
         Some(check) => {
@@ -71,7 +71,7 @@ pub(super) fn strict_refusal(check: Option<&JobCheck>) -> Option<String> {
         None => "open jobs, which could not be listed".into(),
     };
     Some(format!(
-        "stopped by protect_jobs_strict, because the release may break {jobs}; hint: fix the cause, or deploy it anyway with `--set protect_jobs=false`"
+        "stopped, because the release may break {jobs}; hint: fix the cause, or deploy it anyway with --force"
     ))
 }
 

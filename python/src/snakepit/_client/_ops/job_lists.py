@@ -10,7 +10,7 @@ from typing import Final, Literal
 from snakepit._client._ops import jobs
 from snakepit._client._ops.jobs import OPEN, STATES, Address, JobStatus
 from snakepit._client._ops.log import filter_ms
-from snakepit._client._ops.retries import RetriedJobs, Retry
+from snakepit._client._ops.retries import RISKY_CHILD, RetriedJobs, Retry, refusal
 from snakepit._client._scope import Call, Page, Scope, Steps, all_items
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._transport import _methods
@@ -77,19 +77,28 @@ def retry_all(scope: Scope, filters: Filters, retry: Retry, *, dry_run: bool) ->
     result = RetriedJobs()
     result.skipped = []
     result.risks = {}
+    refusals: dict[str, SnakepitError] = {}
+    selected = yield from _select(scope, "retry", filters, retry.from_step)
+    # A forced retry gets to the selected children first, so they won't stop their parents.
+    earlier = {job.id for job in selected} if dry_run and retry.is_forced else set()
 
     def change(job: JobStatus) -> Steps[bool]:
         address = jobs.address(scope, job.id)
-        if risks := (yield from retry.risks(address, job.position)):
-            result.risks[job.id] = risks
-            retry.warn(job.id, risks)
-            if retry.skip_risky:
-                result.skipped.append(job)
-                return False
+        risks = yield from retry.risks(address, job.position)
+        risks = [risk for risk in risks if risk.kind != RISKY_CHILD or risk.job not in earlier]
+        if risks:
+            result.risks[job.id] = [risk.message for risk in risks]
+        if error := refusal(job.id, risks, force=retry.is_forced):
+            result.skipped.append(job)
+            refusals[job.id] = error
+            return False
         return dry_run or bool((yield retry.send(address, job.position)))
 
-    selected = yield from _select(scope, "retry", filters, retry.from_step)
     result.extend((yield from _change_all(scope, "retry", selected, change, dry_run=dry_run)))
+    if refusals and not (retry.skip_risky or dry_run):
+        summary = _summary(refusals, len(result), len(selected))
+        summary.add_note("To accept that risky jobs are skipped, pass skip_risky=True.")
+        raise summary
     return result
 
 

@@ -2,73 +2,97 @@
 
 from __future__ import annotations
 
-import logging
+from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from snakepit._client._ops.jobs import Address, JobStatus
 from snakepit._client._scope import Call, Steps
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._running import workflow_body
 from snakepit._transport import _methods
-from snakepit.errors import Refused, SnakepitError
+from snakepit.errors import Invalid, Refused, SnakepitError
+
+# The kind of risk that `force` doesn't accept.
+RISKY_CHILD: Final = "risky_child"
 
 
 class RetriedJobs(list[JobStatus]):
     """The jobs that `Client.retry_jobs` has retried, or would retry.
 
-    `skipped` has those that `skip_risky` has left out. `risks` describes the risks of both, by job id.
+    `skipped` has the risky ones that were left out. `risks` describes the risks of both, by job id.
     """
 
     skipped: list[JobStatus]
     risks: dict[str, list[str]]
 
 
+def refusal(job_id: str, risks: Sequence[pb.RetryRisk], *, force: bool) -> Refused | None:
+    """The error for a retry with these risks, if they prevent it."""
+    if any(risk.kind == RISKY_CHILD for risk in risks):
+        hint = (
+            "retry its failed children first, with force=True if that is harmless; "
+            "a parent's force doesn't extend to them"
+        )
+    elif risks and not force:
+        hint = "check that this is harmless, and then retry it with force=True"
+    else:
+        return None
+    causes = "; ".join(risk.message for risk in risks)
+    error = Refused(f"job {job_id} was not retried, because {causes}", hint=hint)
+    error.job_id = job_id
+    return error
+
+
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """The options of a retry."""
+    """The options of a retry. A `skip_risky` of False means `force`."""
 
     from_step: str = ""
-    skip_risky: bool = False
+    skip_risky: bool | None = None
+    force: bool = False
+
+    def __post_init__(self) -> None:
+        if self.force and self.skip_risky:
+            raise Invalid("force contradicts skip_risky", hint="pass only one of them")
+
+    @property
+    def is_forced(self) -> bool:
+        """Whether the caller accepts the job's own risks."""
+        return self.force or self.skip_risky is False
 
     def plan(self, job: Address, position: int = 0) -> Call[pb.RetryPlan]:
         """The dry run."""
         return job.scope.call(_methods.PLAN_RETRY, self._request(job, position), lambda plan: plan)
 
-    def risks(self, job: Address, position: int = 0) -> Steps[list[str]]:
-        """Describe a job's risks. Without `skip_risky`, they are only warnings, so errors don't matter."""
+    def risks(self, job: Address, position: int = 0) -> Steps[list[pb.RetryRisk]]:
+        """A job's risks. Clients ask first, because nodes of 0.10.0 don't refuse a risky retry."""
         if workflow_body.get() is not None and not self.skip_risky:
             return []
         try:
             plan: pb.RetryPlan = yield self.plan(job, position)
         except SnakepitError:
-            if self.skip_risky:
-                raise
-            return []
-        return [risk.message for risk in plan.risks]
+            # A plan may need archived events that a forced retry doesn't.
+            if self.is_forced:
+                return []
+            raise
+        return list(plan.risks)
 
     def send(self, job: Address, position: int = 0) -> Call[bool]:
         """Submit a failed or cancelled job again, or rerun a workflow from a step."""
         if self.from_step:
             return job.scope.call(_methods.RERUN_JOB, self._request(job, position), lambda _: True)
-        request = pb.RetryJobRequest(session_id=job.scope.session_id, name=job.name, position=position)
+        request = pb.RetryJobRequest(
+            session_id=job.scope.session_id, name=job.name, position=position, force=self.is_forced
+        )
         return job.scope.call(_methods.RETRY_JOB, request, lambda _: True)
 
     def run(self, job: Address) -> Steps[None]:
         """Retry a single job."""
         risks = yield from self.risks(job)
-        if risks and self.skip_risky:
-            hint = "check that this is harmless before you retry it without skip_risky"
-            error = Refused(f"job {job.id} was not retried, because {'; '.join(risks)}", hint=hint)
-            error.job_id = job.id
+        if error := refusal(job.id, risks, force=self.is_forced):
             raise error
         yield self.send(job)
-        self.warn(job.id, risks)
-
-    def warn(self, job_id: str, risks: list[str]) -> None:
-        """Log a job's risks, if it has any."""
-        if risks:
-            verb = "skips" if self.skip_risky else "is risky for"
-            logging.getLogger("snakepit").warning("the retry %s job %s: %s", verb, job_id, "; ".join(risks))
 
     def _request(self, job: Address, position: int) -> pb.RerunJobRequest:
         return pb.RerunJobRequest(
@@ -76,5 +100,6 @@ class Retry:
             name=job.name,
             position=position,
             from_step=self.from_step,
-            skip_risky=self.skip_risky,
+            skip_risky=not self.is_forced,
+            force=self.is_forced,
         )

@@ -5,14 +5,16 @@ use std::mem::take;
 use axum::Json;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use snakepit_client::{BulkAction, BulkOrder, Job as ListedJob};
+use snakepit_client::{
+    BulkAction, BulkOrder, Job as ListedJob, refuses_retry, risky_retry_refusal,
+};
 use snakepit_machine::{Rejection, RejectionKind};
 use snakepit_proto::session::{
     CancelJobsRequest, ListJobsRequest, RerunJobRequest, StopJobRequest,
 };
 
 use super::jobs::{Job, admit_rerun};
-use super::retry_plans::{RetryPlan, RetryRisk};
+use super::retry_plans::{RetryPlan, RetryRisk, is_forced};
 use super::{Caller, Limit, Paged, Problem, Result, Time, page};
 use crate::failure::{ErrorKind, Failure};
 use crate::services::jobs;
@@ -97,9 +99,12 @@ with_filters!(RetryQuery {
     /// As in retry_job. Jobs that did not reach this step are left out.
     #[serde(default)]
     from_step: String,
-    /// Leave the jobs with risks unchanged, and mark them as skipped.
+    /// Retry the jobs with risks too. Otherwise, they are skipped and count as failed.
     #[serde(default)]
-    skip_risky: bool,
+    force: bool,
+    /// True: skipped jobs don't count as failed. False means `force`.
+    #[serde(default)]
+    skip_risky: Option<bool>,
 });
 
 pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<Job> {
@@ -136,7 +141,7 @@ struct JobChange {
     /// The risks of its retry, if it has any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     risks: Vec<RetryRisk>,
-    /// Only with `skip_risky`: whether the job is left out because of its risks.
+    /// Only for a retry: whether the job is left out because of its risks.
     #[serde(skip_serializing_if = "Option::is_none")]
     skipped: Option<bool>,
 }
@@ -156,7 +161,8 @@ pub(super) async fn retry(
         caller,
         action,
         from_step: query.from_step,
-        skip_risky: query.skip_risky,
+        force: is_forced(query.force, query.skip_risky)?,
+        skip_risky: query.skip_risky == Some(true),
         dry_run: query.dry_run,
     };
     bulk.run(filters).await
@@ -175,6 +181,7 @@ async fn end(caller: Caller, mut query: EndQuery, action: BulkAction) -> Result<
         caller,
         action,
         from_step: String::new(),
+        force: false,
         skip_risky: false,
         dry_run: query.dry_run,
     };
@@ -186,6 +193,7 @@ struct Bulk {
     caller: Caller,
     action: BulkAction,
     from_step: String,
+    force: bool,
     skip_risky: bool,
     dry_run: bool,
 }
@@ -323,18 +331,23 @@ impl Bulk {
                     name,
                     position,
                     from_step: self.from_step.clone(),
-                    skip_risky: self.skip_risky,
+                    force: self.force,
+                    ..RerunJobRequest::default()
                 };
-                let plan =
-                    RetryPlan::from(match caller.read(request.clone(), jobs::plan_retry).await {
-                        Err(problem) if self.dry_run || self.skip_risky => return Err(problem),
-                        plan => plan.unwrap_or_default(),
-                    });
+                let plan = match caller.read(request.clone(), jobs::plan_retry).await {
+                    Err(problem) if self.dry_run || !self.force => return Err(problem),
+                    plan => plan.unwrap_or_default(),
+                };
+                let refusal = refuses_retry(&plan.risks, self.force)
+                    .then(|| risky_retry_refusal(&item.id, &plan.risks));
+                let plan = RetryPlan::from(plan);
                 item.risks.clone_from(&plan.risks);
-                item.skipped = self.skip_risky.then_some(!plan.risks.is_empty());
+                item.skipped = Some(refusal.is_some());
                 if self.dry_run {
                     item.plan = Some(plan);
-                } else if item.skipped != Some(true) {
+                } else if let Some(refusal) = refusal {
+                    item.error = (!self.skip_risky).then(|| Failure::Refused(refusal).into());
+                } else {
                     caller
                         .try_write(&job.session_id, request, jobs::rerun_job)
                         .await?;

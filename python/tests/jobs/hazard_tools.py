@@ -2,7 +2,7 @@
 
 import contextlib
 
-from snakepit import RetryLater, Session, Transaction, current_job, durable, step
+from snakepit import RetryLater, Session, Transaction, current_job, durable, step, tool, workflow
 
 
 def _sleep(session):
@@ -84,3 +84,13 @@ def is_safe(session: Session) -> None:
         _sleep(session)
         pay("instalment")
     session["done"] = True
+
+
+@tool
+def credit(session: Session) -> None:
+    session["credit"] += 1
+
+
+@workflow
+def credit_in_workflow(session: Session) -> None:
+    session["credit"] += 1

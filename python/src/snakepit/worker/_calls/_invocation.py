@@ -73,6 +73,7 @@ class Invocation:
         "secrets",
         "sent",
         "sequence",
+        "shared_sessions",
         "stated_result",
         "steps",
         "stop_reason",
@@ -89,6 +90,8 @@ class Invocation:
 
     def __init__(self, call: Call, entry: Entry, now: float) -> None:
         self.call = call
+        # In a sealed call: the sessions outside its subject to which an integration writes none of its data.
+        self.shared_sessions: tuple[str, ...] = ()
         self.received = now
         self.timeout_ms = call.deadline_ms
         self.thread_sensitive = entry.thread_sensitive

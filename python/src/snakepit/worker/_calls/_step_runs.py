@@ -117,7 +117,7 @@ class StepRuns:
             raise Refused("the step did not run, because its attempt has already failed")
         if each_call and parent is not None:
             # A replay of the parent skips this call, which must not renumber the calls outside it.
-            digest = _nested(parent.key, digest)
+            digest = nested_key(parent.key, digest)
         with self._lock:
             run = StepRun(digest, parent, name)
             while each_call and run.key in self._keys:
@@ -133,6 +133,10 @@ class StepRuns:
         with self._lock:
             self._keys.difference_update(run.nested_keys)
         run.nested_keys.clear()
+
+    def is_taken(self, key: bytes) -> bool:
+        """Whether a call of this attempt has this key."""
+        return key in self._keys
 
     def claim(self, key: bytes) -> bool:
         """Reserve a former key for one call. Returns False if another call has it."""
@@ -155,19 +159,9 @@ class StepRuns:
         """Note which keys `begin` would have given a call with these digests, unless a call has them now."""
         if each_call and run.parent is not None:
             parents = (run.parent.key, *run.parent.former_keys)
-            digests = [_nested(parent, digest) for digest in digests for parent in parents]
+            digests = [nested_key(parent, digest) for digest in digests for parent in parents]
         keys = (_numbered(digest, run.number) for digest in digests[:_FORMER_KEYS_MAX])
         run.former_keys = [key for key in keys if key not in self._keys]
-
-    def add_other_mode_key(self, run: StepRun, digest: bytes, *, each_call: bool) -> None:
-        """Add the key that a nested call has if it shares its result, or if it doesn't.
-
-        A step can gain `each_call=False`, and workers of 0.10.0 store shared results for steps without it.
-        """
-        if run.parent is not None and run.number == 1:
-            key = digest if each_call else _nested(run.parent.key, digest)
-            if key not in self._keys:
-                run.former_keys.append(key)
 
     @_scopes.scope
     def inside(self, run: StepRun) -> Iterator[None]:
@@ -299,7 +293,8 @@ class StepRuns:
             await asyncio.sleep(_POLL_S)
 
 
-def _nested(parent_key: bytes, digest: bytes) -> bytes:
+def nested_key(parent_key: bytes, digest: bytes) -> bytes:
+    """The key of a call inside another step, unless equal calls share a result."""
     return hashlib.sha256(parent_key + digest).digest()
 
 

@@ -37,8 +37,6 @@ class Trail:
     losses: dict[str, None] = field(default_factory=dict)
     # In a workflow: the parts of the tables in its arguments that their library would misread.
     corrected_tables: str = ""
-    # In a sealed call: the sessions outside its subject to which an integration writes no personal data.
-    shared_sessions: set[str] = field(default_factory=set)
     # The subjects that it has looked up, by session.
     subjects: dict[str, str] = field(default_factory=dict)
 

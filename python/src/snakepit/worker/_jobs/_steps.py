@@ -26,7 +26,7 @@ from snakepit._tools._until_stopped import close, close_async
 from snakepit._values._durations import to_count, to_ms
 from snakepit._values._known_secrets import is_secret
 from snakepit.errors import Exhausted, Invalid, Refused
-from snakepit.worker._calls._step_runs import StepRuns
+from snakepit.worker._calls._step_runs import StepRuns, nested_key
 from snakepit.worker._calls._step_writes import StoredWrites
 from snakepit.worker._jobs import _collector, _former_records, _hazards
 from snakepit.worker._jobs._step_retries import Retries
@@ -376,23 +376,24 @@ class _Call:
         """The result that an earlier version of the step, or of the worker, has stored for this call."""
         step, run, call = self._step, self._run, (self._positional, self._named)
         digests = [self._digest, *self._values.shorter_digests(*call)]
-        with_ignored: list[bytes] = []
+        # Keys of first calls, from before the step ignored arguments or its key had today's form.
+        others: list[bytes] = []
         if self._values is not step.values:
             with contextlib.suppress(Invalid):
-                with_ignored.append(step.values.digest(*call))
-        self._runs.set_former_keys(run, digests + with_ignored, each_call=self._each_call)
-        # Calls that differ only in ignored arguments used to be the first of their kind.
-        run.former_keys += with_ignored
-        if self._runs.safe_defaults and not step.each_call:
-            self._runs.add_other_mode_key(run, self._digest, each_call=self._each_call)
-        for key in run.former_keys:
+                others.append(step.values.digest(*call))
+        self._runs.set_former_keys(run, digests + others, each_call=self._each_call)
+        if step.each_call is None:
+            others += _former_records.digests(self._values, *call) - {self._digest}
+        if self._runs.safe_defaults and not step.each_call and run.parent is not None and run.number == 1:
+            # A nested call has another key if it shares its result. A step can gain `each_call=False`, and
+            # workers of 0.10.0 store shared results for steps without that option.
+            others.append(self._digest if self._each_call else nested_key(run.parent.key, self._digest))
+        for key in dict.fromkeys([*run.former_keys, *others]):
+            if self._each_call and self._runs.is_taken(key):
+                continue
             stored = yield from self._find_key(key, is_async=is_async)
             if stored is not None and (not self._each_call or self._runs.claim(key)):
                 return stored
-        if step.each_call is None and not self._runs.safe_defaults:
-            for key in _former_records.digests(self._values, *call) - {self._digest}:
-                if (stored := (yield from self._runs.stored.get(key))) is not None:
-                    return stored
         return None
 
     def _find_key(self, key: bytes, *, is_async: bool) -> Steps[pb.StepResult | None]:

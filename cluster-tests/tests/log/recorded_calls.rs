@@ -197,7 +197,8 @@ async fn blame_shows_the_reads_of_the_writing_call() {
     let hidden = blamed(&first);
     assert!(hidden[0]["not_told"].is_string() && hidden[0].get("value").is_none());
     assert_eq!(hidden[1], bias);
-    client.set_access("s", "weight", "").await.unwrap();
+    let ada = client.with_principal("ada");
+    ada.set_access("s", "weight", "").await.unwrap();
     // `blame` still shows the value after the variable was deleted, and after it was registered again.
     cluster
         .client()

@@ -191,11 +191,13 @@ async fn commits_encrypt_the_values_of_sealed_sessions() {
         change: Some(change::Change::Add(integer(1))),
         ..Default::default()
     });
-    assert_refused(
-        sessions.commit(addition).await,
-        Code::FailedPrecondition,
-        "nothing can be added to variable a, because its session is sealed",
-    );
+    let changed = sessions
+        .commit(addition)
+        .await
+        .unwrap()
+        .into_inner()
+        .changed;
+    assert_eq!(changed["a"].sum.as_ref().unwrap().value, b"444445");
     let request = commit("sealed:s", &[("a", 1), ("word", 2)]);
     assert_refused(
         sessions.commit(request).await,

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
+import json
 import os
 import socket
 import subprocess
@@ -16,7 +18,7 @@ import fastmcp
 import pytest
 from key_value.aio.errors import InvalidTTLError, SerializationError
 
-from snakepit import LocalCluster
+from snakepit import Client, LocalCluster
 from snakepit.integrations.fastmcp import SnakepitStore
 from tests.frameworks.common import ODD_IDS, in_loop, new_prefix, text_of
 from tests.support.waiting import WAIT_S, wait_until
@@ -70,10 +72,37 @@ async def test_time_to_live(cluster: LocalCluster) -> None:
         assert ttl_s is not None
         assert 0 < ttl_s <= 3600
         with cluster.connect() as observer:
-            wait_until(lambda: len(list(observer.programs.list(f"{prefix}*"))) == 2)
-            ends = [program.expires_at for program in observer.programs.list(f"{prefix}*")]
+            wait_until(lambda: len(list(observer.sessions(f"{prefix}*"))) == 2)
+            ends = [info.expires_at for info in observer.sessions(f"{prefix}*")]
         assert max(filter(None, ends)) > datetime.now(UTC) + timedelta(days=99 * 365)
         assert await store.get("short") is None
+
+
+@in_loop
+async def test_entries_move_out_of_programs_which_every_user_can_read(cluster: LocalCluster) -> None:
+    prefix = new_prefix()
+
+    def store_as_before(client: Client, key: str, *, is_large: bool = False) -> None:
+        program_id = f"{prefix}key-value/tokens/{hashlib.sha256(key.encode()).hexdigest()[:40]}"
+        text = json.dumps({"value": {"token": key}, "version": 1})
+        if is_large:
+            client.create_session(f"{program_id}/1").extend("value", [text])
+        client.programs.put(program_id, f"{program_id}/1" if is_large else text.encode(), ttl_s=3600)
+
+    with cluster.connect() as client:
+        store_as_before(client, "small")
+        store_as_before(client, "large", is_large=True)
+        async with SnakepitStore(cluster.endpoints, prefix=prefix, default_collection="tokens") as store:
+            await store.put("late", {"token": "replaced"})
+            assert not list(client.programs.list(f"{prefix}*"))
+            # A server of an earlier release still writes programs.
+            store_as_before(client, "late")
+            keys = ["small", "large", "late"]
+            assert await store.get_many(keys) == [{"token": key} for key in keys]
+        assert not list(client.programs.list(f"{prefix}*"))
+        ends = [info.expires_at for info in client.sessions(f"{prefix}*")]
+        assert len(ends) == len(keys)
+        assert max(filter(None, ends)) < datetime.now(UTC) + timedelta(hours=2)
 
 
 @in_loop

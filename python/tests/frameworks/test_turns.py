@@ -153,7 +153,7 @@ def test_a_turn_that_is_retried_late_moves_to_the_end(chat: Chat) -> None:
         jobs.append(chat.ask(text, hold=point))
         jobs[-1].cancel()
         chat.release(point)
-    assert [job.retry().result() for job in jobs] == [ANSWER, ANSWER]
+    assert [job.retry(force=True).result() for job in jobs] == [ANSWER, ANSWER]
     assert (chat.history(), chat.count("quick")) == (["A", *TURN[1:], "B", *TURN[1:]], 2)
 
 
@@ -201,12 +201,12 @@ def test_a_new_thread_is_sealed(chat: Chat, nodes: Nodes) -> None:
 
 
 @each_framework
-def test_an_unsealed_thread_continues(chat: Chat, nodes: Nodes) -> None:
+def test_a_sealed_turn_does_not_write_to_an_unsealed_thread(chat: Chat) -> None:
     chat.ask().result()
     chat.seal()
-    chat.ask().result()
-    assert chat.history() == TURN * 2
-    assert is_logged(nodes, "already exists unsealed")
+    with pytest.raises(errors.SnakepitError, match="already exists unsealed"):
+        chat.ask().result()
+    assert chat.history() == TURN
 
 
 @in_loop

@@ -1,7 +1,5 @@
 """Jobs that reach other sessions with a client of their own, and then need a second attempt."""
 
-import os
-
 from snakepit import RetryLater, connect, connect_async, current_job, durable, sleep, step, tool, workflow
 
 on_import = connect()
@@ -38,19 +36,15 @@ def in_function(how: str, target: str | None) -> None:
 
 
 @workflow
-def in_step(how: str, target: str | None, crashes: bool = False) -> None:
+def in_step(how: str, target: str | None) -> None:
     step(send)(how, target)
     sleep(0.01)
-    if crashes and current_job().attempt == 1:
-        os._exit(1)
 
 
 @durable(retries=1, retry_delay_s=0)
-def in_durable(how: str, target: str | None, crashes: bool = False) -> None:
+def in_durable(how: str, target: str | None) -> None:
     if current_job().attempt == 1:
         send(how, target)
-        if crashes:
-            os._exit(1)
         raise RetryLater(0)
 
 

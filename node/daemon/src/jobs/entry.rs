@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 use snakepit_keys::Key;
 use snakepit_machine::stored::JobEntryRecorded;
-use snakepit_machine::{EntryPhase, Event, JobState, Payload, text_enum};
+use snakepit_machine::{EntryPhase, Event, JobState, Payload, RejectionKind, text_enum};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::{Job, StepResult};
 
@@ -99,17 +99,61 @@ struct WorkerState {
     jobs: Option<Vec<String>>,
     /// Only the program's own steps have these.
     digests: Option<IgnoredAny>,
+    /// The other sessions that the operation has read.
+    sources: Vec<String>,
+}
+
+/// Splits an entry's `state` into its line of JSON and the data after it.
+pub(super) fn split_state(entry: &JobEntryRecorded) -> (&[u8], &[u8]) {
+    let mut parts = entry.state.splitn(2, |byte| *byte == b'\n');
+    let line = parts.next().unwrap_or_default();
+    (line, parts.next().unwrap_or_default())
+}
+
+/// The other sessions from which an entry's outcome may be derived.
+pub(super) fn sources(entry: &JobEntryRecorded) -> Vec<String> {
+    let state = serde_json::from_slice::<WorkerState>(split_state(entry).0);
+    state.unwrap_or_default().sources
+}
+
+/// The response in an entry's `state` without its values, as far as [`Entry::decode`] and a replay still need it.
+pub(super) fn response_without_values(entry: &JobEntryRecorded) -> Vec<u8> {
+    let response = split_state(entry).1;
+    if response.is_empty() || entry.outcome != Outcome::Ok.name() {
+        return Vec::new();
+    }
+    if entry.operation == "call" {
+        let call = ExecuteToolResponse::decode(response).unwrap_or_default();
+        let rest = ExecuteToolResponse {
+            success: call.success,
+            call_id: call.call_id,
+            ..ExecuteToolResponse::default()
+        };
+        return rest.encode_to_vec();
+    }
+    let rest = Job {
+        result: None,
+        progress: None,
+        binary_progress: Default::default(),
+        submit: None,
+        history: Vec::new(),
+        steps: Vec::new(),
+        questions: Vec::new(),
+        refusal: "the values of its subject were erased".into(),
+        refusal_kind: RejectionKind::Refused.name().into(),
+        ..Job::decode(response).unwrap_or_default()
+    };
+    rest.encode_to_vec()
 }
 
 impl Entry {
     /// If the values are still encrypted, the entry counts as having every effect that it could have.
     pub(super) fn decode(stored: &JobEntryRecorded, session_id: &str) -> Self {
-        let mut parts = stored.state.splitn(2, |byte| *byte == b'\n');
-        let (state, response): (WorkerState, &[u8]) =
-            match serde_json::from_slice(parts.next().unwrap_or_default()) {
-                Ok(state) => (state, parts.next().unwrap_or_default()),
-                Err(_) => Default::default(),
-            };
+        let (line, response) = split_state(stored);
+        let (state, response): (WorkerState, &[u8]) = match serde_json::from_slice(line) {
+            Ok(state) => (state, response),
+            Err(_) => Default::default(),
+        };
         let phase = EntryPhase::from_name(&stored.phase);
         let kind = Kind::from_name(&stored.kind).unwrap_or(Kind::Unknown);
         let name = stored.operation.as_str();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_client::JobId;
+use snakepit_machine::JobRows as _;
 use snakepit_machine::wording::without_hint;
 use snakepit_proto::session::{GetJobRequest, Job};
 use snakepit_raft::JobWatch;
@@ -28,6 +29,8 @@ pub(crate) struct FollowedJob {
     next_barrier: Instant,
     /// The submit's log index. The first read waits for it instead of a barrier.
     submit_index: Option<u64>,
+    /// No variable that the client may not read was deleted up to this position.
+    checked_until: u64,
 }
 
 impl FollowedJob {
@@ -43,6 +46,7 @@ impl FollowedJob {
             now_ms: 0,
             next_barrier: Instant::now(),
             submit_index: None,
+            checked_until: 0,
         }
     }
 
@@ -90,14 +94,24 @@ impl FollowedJob {
         key.await.map(drop)
     }
 
-    /// Whether the rules of the session's variables let the client see the job's items.
-    pub(crate) async fn may_see_items(&self) -> Result<bool, Failure> {
+    /// Whether the rules of the session's variables let the client see the job's items. `are_drafts` says that they are
+    /// a workflow's.
+    pub(crate) async fn may_see_items(&mut self, are_drafts: bool) -> Result<bool, Failure> {
         let GetJobRequest {
             session_id, name, ..
         } = &self.request;
-        self.jobs
-            .may_see_items(&self.context, session_id, name)
-            .await
+        // Nodes of release 0.10.0 don't mark drafts.
+        let state = &self.jobs.replica.state;
+        if !are_drafts && state.rows().workflow(session_id, name)?.is_none() {
+            return Ok(true);
+        }
+        let position = state.head().position;
+        let check = (self.jobs).may_see_drafts(&self.context, session_id, name, self.checked_until);
+        let is_visible = check.await?;
+        if is_visible {
+            self.checked_until = position;
+        }
+        Ok(is_visible)
     }
 
     /// Waits until the job may have changed, the next barrier is due, or `deadline` passes.

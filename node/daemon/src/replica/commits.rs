@@ -111,6 +111,10 @@ impl Replica {
                 ChangeAction::Set {
                     value: Err(rejection),
                     ..
+                }
+                | ChangeAction::Add {
+                    amount: Err(rejection),
+                    ..
                 } => Some(rejection.at_line(&change.written_at)),
                 _ => None,
             })

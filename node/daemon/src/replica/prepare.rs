@@ -99,6 +99,7 @@ pub(crate) fn copy_for_retry(command: &Command, has_client_request_id: bool) -> 
         Body::Commit(_) => 0,
         Body::CommitJobs(body) if !body.commit.changes.is_empty() => 0,
         Body::AppendJournal(body) if !body.changes.commit.changes.is_empty() => 0,
+        Body::WaitJob(body) if !body.end.commit.changes.is_empty() => 0,
         body if has_client_request_id => body.size_bytes() as u64,
         _ => return None,
     };

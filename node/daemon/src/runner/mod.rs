@@ -97,10 +97,11 @@ pub(crate) fn start(
     tasks::spawn_until(stop, demand::run_gauge(catalog.clone()));
     tasks::spawn_until(stop, executor.clone().run_slot_reclaimer());
     tasks::spawn_until(stop, blocked::run_sweeper(catalog.clone()));
+    tasks::spawn_until(stop, catalog.clone().track_fleet_codes());
     tasks::spawn_until(stop, schedules::run_ticker(catalog.clone()));
     let sweeper = provisional_serial::run_sweeper(catalog);
     tasks::spawn_until(stop, sweeper);
-    tasks::spawn_until(stop, items.run_expiry());
+    tasks::spawn_until(stop, items.run_expiry(replica.clone()));
     let node_timeout = Duration::from_millis(replica.settings.jobs.node_timeout_ms);
     replica.group.run_jobs(executor, node_timeout)
 }

@@ -13,7 +13,7 @@ from google.protobuf.any_pb2 import Any as Encoded
 from snakepit import errors
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._testing import _access, _support
+from snakepit._testing import _access
 from snakepit._testing._types import Value, convert_for
 from snakepit._values import _encoding
 from snakepit._values._codec import type_name
@@ -45,8 +45,7 @@ class Stored:
             variable = pb.Variable(name=name, free_type=True)
             self.store(variable, value, cause, {}, kind="registered")
         else:
-            # Nodes store the value of a commit as it is, if the type is free.
-            self.store(variable, value if variable.free_type else convert_for(variable, value), cause, {})
+            self.store(variable, convert_for(variable, value), cause, {})
         return variable
 
     def delete(self, name: str) -> None:
@@ -109,9 +108,11 @@ def commit(
 ) -> sessions.CommitResponse:
     """Make all changes, or raise the error of the first one that is refused."""
     _require_unchanged(session, request)
-    before = {name: pb.Variable.FromString(v.SerializeToString()) for name, v in session.variables.items()}
-    history = {key: list(entries) for key, entries in session.history.items()}
-    revision = session.revision
+    before, history, revision = session.variables, session.history, session.revision
+    # An assignment fails before it changes anything, so it needs no copy of the whole session.
+    if [change.WhichOneof("change") for change in request.changes] != ["set"]:
+        before = {name: pb.Variable.FromString(it.SerializeToString()) for name, it in before.items()}
+        history = {key: list(entries) for key, entries in history.items()}
     response = sessions.CommitResponse()
     try:
         for change in request.changes:
@@ -155,11 +156,6 @@ def _apply(session: Stored, change: sessions.Change, cause: pb.ChangeCause) -> s
     variable = session.variables.get(change.name)
     value: Value = (change.set, change.binary)
     if change.HasField("add"):
-        if session.request.subject:
-            _support.show_warning(
-                f"snakepit.testing allows `add` to {change.name} in a sealed session, but a cluster "
-                "rejects it; read and set the variable in `transact`"
-            )
         current = 0 if variable is None else _encoding.decode(variable.value)
         if isinstance(current, bool) or not isinstance(current, (int, float)):
             raise errors.Invalid(f"variable {change.name} is not a number")

@@ -11,12 +11,16 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from snakepit import errors
+from snakepit._client._ops.sessions import LONGEST_TTL
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._testing import _access, _commits, _support, _types
 from snakepit._testing._commits import Stored
 from snakepit._testing._types import Value
 from snakepit._transport._methods import Method
+
+# The default of `limits.ttl_max_ms`.
+_TTL_MAX_S = 100 * 366 * 24 * 3600
 
 
 class Memory:
@@ -69,7 +73,7 @@ class Memory:
             return
         idle_s = time.monotonic() - session.used_s
         session.used_s = time.monotonic()
-        if not session.request.ttl_is_minimum and 0 < session.request.config.ttl_seconds < idle_s:
+        if 0 < session.request.config.ttl_seconds < idle_s:
             _support.warn(f"kept the session {session_id} beyond its TTL")
 
     def require(self, session_id: str) -> None:
@@ -105,6 +109,8 @@ class Memory:
             raise errors.Invalid("the id of a session with a subject must begin with sealed:")
         created = request.session_id not in self._sessions
         if created:
+            if request.ttl_is_minimum:
+                request.config.ttl_seconds = _TTL_MAX_S
             self._sessions[request.session_id] = Stored(request, datetime.now(UTC), self.positions)
         return pb.InitializeSessionResponse(success=True, created=created)
 
@@ -136,7 +142,8 @@ class Memory:
         if session is None:
             return pb.HeartbeatResponse()
         previous_s = session.request.config.ttl_seconds
-        session.request.config.ttl_seconds = request.ttl_seconds or previous_s
+        ttl_s = _TTL_MAX_S if request.ttl_seconds == LONGEST_TTL else request.ttl_seconds
+        session.request.config.ttl_seconds = ttl_s or previous_s
         return pb.HeartbeatResponse(session_valid=True, previous_ttl_seconds=previous_s)
 
     # --- variables ---
@@ -187,6 +194,8 @@ class Memory:
     ) -> sessions.SetAccessResponse:
         _access.validate(request.access_control_json)
         variable = self._variable(request.session_id, request.variable_identifier, "write", cause)
+        if request.access_control_json != variable.access_control_json:
+            _access.require(variable, "read", cause)
         variable.access_control_json = request.access_control_json
         return sessions.SetAccessResponse()
 
@@ -200,6 +209,8 @@ class Memory:
         existing = session.variables.get(request.name)
         if existing is not None:
             _access.require(existing, "write", cause)
+            if request.access_control_json not in ("", existing.access_control_json):
+                _access.require(existing, "read", cause)
         if existing is not None and existing.type != request.type and not existing.free_type:
             hint = "delete it first, or choose a different name"
             raise errors.AlreadyExists(

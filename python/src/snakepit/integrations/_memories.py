@@ -42,7 +42,7 @@ from snakepit.integrations._memory_shares import (
     sealed_shares,
     unless_erased,
 )
-from snakepit.integrations._sealing import SEALED, calling_subject, is_erased
+from snakepit.integrations._sealing import SEALED, allow_writes, calling_subject, is_erased, sealed_caller
 from snakepit.integrations._storage import (
     Commit,
     all_sessions,
@@ -151,7 +151,7 @@ class Memories:
         scope, bucket = self._scope(namespace), _bucket_of(key)
         sealed = yield from sealed_shares(scope)
         copies = []
-        if sealed or value is None:
+        if sealed or value is None or sealed_caller():
             shares = yield from _read_shares(scope, sealed, functools.partial(_read_entries, bucket=bucket))
             copies = [(share, entries) for share, entries in shares if key in entries]
         earlier = _newest(copies)
@@ -171,6 +171,7 @@ class Memories:
             yield from _change_bucket(own, bucket, put, lambda: create(own))
             copies = [(share, entries) for share, entries in copies if share.id != own.id]
         for share, entries in copies:
+            allow_writes(share)
             yield from _change_bucket(share, bucket, functools.partial(_without, entries[key]))
 
     def _scope(self, namespace: Namespace) -> Scope:

@@ -15,14 +15,7 @@ from typing import Final, TypeVar
 from snakepit._client._scope import Scope, Steps
 from snakepit._running import warn_once
 from snakepit.errors import Denied, Invalid, Refused
-from snakepit.integrations._sealing import (
-    SEALED,
-    SealedScope,
-    find_session,
-    is_erased,
-    subject_of,
-    warn_unsealed,
-)
+from snakepit.integrations._sealing import SEALED, SealedScope, is_erased, subject_of
 from snakepit.integrations._storage import all_sessions, digest
 
 T = TypeVar("T")
@@ -79,9 +72,6 @@ def own_share(
         if subject_of(share) == subject:
             return share
     if not sealed:
-        if (yield from find_session(scope.id)) is not None:
-            warn_unsealed(scope.id)
-            return scope
         first = SealedScope(SEALED + scope.id, subject=subject)
         # If another job has just created it, it may have another subject's key.
         if (yield from create(first)):

@@ -6,14 +6,13 @@ outside a job find the chat too.
 
 from __future__ import annotations
 
-import functools
-import logging
 from dataclasses import dataclass
 from typing import Any, Final, cast
 
 from snakepit._client._ops import sessions
 from snakepit._client._scope import Scope, Steps
 from snakepit._running import current
+from snakepit._tools._durable import mark_final
 from snakepit.errors import Denied, Invalid, Refused, SessionNotFoundError
 
 SEALED: Final = "sealed:"
@@ -52,6 +51,9 @@ def locate(scope: Scope) -> Steps[Scope]:
 
 def locate_for_write(scope: Scope, subject: str = "") -> Steps[Scope]:
     """Where to write data of `subject`, which defaults to the subject of the running call."""
+    call: Any = current.get()
+    # A job that began under release 0.10.0 finishes its turn in the unsealed chat.
+    may_leave = not subject and call and call.call.HasField("job") and not call.call.job.safe_defaults
     subject = subject or (yield from calling_subject())
     found = yield from locate(scope)
     if not subject or subject_of(found) == subject:
@@ -63,8 +65,22 @@ def locate_for_write(scope: Scope, subject: str = "") -> Steps[Scope]:
         )
     if (yield from find_session(scope.id)) is None:
         return SealedScope(SEALED + scope.id, metadata=scope.metadata, subject=subject)
-    warn_unsealed(scope.id)
-    return scope
+    if may_leave:
+        return scope
+    raise mark_final(
+        Refused(
+            f"session {scope.id} already exists unsealed, where an erasure wouldn't reach sealed data, "
+            "so nothing was written",
+            hint="use a new id, and let the sealed job create it",
+        )
+    )
+
+
+def allow_writes(scope: Scope) -> None:
+    """Let the running call write to a session outside its subject. The writes must have none of its data."""
+    call: Any = current.get()
+    if sealed_caller() and scope.id not in call.shared_sessions:
+        call.shared_sessions += (scope.id,)
 
 
 def delete(scope: Scope) -> Steps[None]:
@@ -90,13 +106,3 @@ def find_session(session_id: str) -> Steps[sessions.SessionInfo | None]:
     # A user's patterns may allow only one of the two ids, and the prefix can make an id too long.
     except (SessionNotFoundError, Denied, Invalid):
         return None
-
-
-@functools.lru_cache(maxsize=1024)
-def warn_unsealed(session_id: str) -> None:
-    """Warn once that a sealed call writes to an unsealed session."""
-    logging.getLogger("snakepit").warning(
-        "sealed data is written to session %r, which already exists unsealed, so an erasure won't reach it; "
-        "hint: use a new id, and let the sealed job create it",
-        session_id,
-    )

@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
-import uuid
-from typing import Final
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Final, TypeVar
 
 from snakepit._client._ops import programs, sessions
-from snakepit._client._scope import Scope, Steps
-from snakepit.errors import Conflict, SnakepitError
+from snakepit._client._scope import Scope, Steps, all_items
+from snakepit._proto.snakepit_bridge_pb2 import HeartbeatRequest
+from snakepit._transport import _methods
+from snakepit._values._variable import Variable
+from snakepit.errors import ProgramNotFoundError, SessionNotFoundError
 from snakepit.integrations import _parts
 from snakepit.integrations._extras import needs_extra
 from snakepit.integrations._storage import (
@@ -19,9 +25,12 @@ from snakepit.integrations._storage import (
     Connection,
     all_sessions,
     create_session,
+    despite_conflicts,
     digest,
+    find_variable,
     name_for,
     read_list,
+    seen,
     within_ttl_limits,
     without_use,
 )
@@ -31,15 +40,18 @@ with needs_extra("fastmcp"):
 
 __all__ = ["SnakepitStore"]
 
+T = TypeVar("T")
+
 _VALUE: Final = "value"
+# What follows `key-value/` in the id of an entry.
+_ENTRY_NAME: Final = re.compile(r"[^/]+/[0-9a-f]{40}")
 
 
 class SnakepitStore(BaseContextManagerStore):
-    """A key-value store that keeps each entry as a cluster-wide program, so each can have its own TTL.
+    """A key-value store that keeps each entry in a session of its own, so each can have its own TTL.
 
-    `cluster` is an `AsyncClient`, or the endpoints to create one from. Its user must not be restricted to
-    specific sessions. Use a different `prefix` to isolate one store from another. An entry that is too large
-    for a program is stored in a separate session, which the program points to.
+    `cluster` is an `AsyncClient`, or the endpoints to create one from. Its user needs access to the sessions
+    `key-value/*`. Use a different `prefix` to isolate one store from another.
     """
 
     def __init__(
@@ -47,97 +59,106 @@ class SnakepitStore(BaseContextManagerStore):
     ) -> None:
         super().__init__(default_collection=default_collection, stable_api=True)
         self._connection = Connection(cluster)
-        self._prefix = prefix
+        self._prefix = f"{prefix}key-value/"
+        self._has_moved_programs = False
         self._exit_stack.push_async_callback(self._connection.close)
 
-    def _id(self, collection: str, key: str) -> str:
-        # Keys can be secrets, and all users can list the ids of programs.
-        return f"{self._prefix}key-value/{name_for(collection)}/{digest(key)}"
+    def _scope(self, collection: str, key: str) -> Scope:
+        # Keys can be secrets, and ids are never encrypted.
+        return Scope(f"{self._prefix}{name_for(collection)}/{digest(key)}")
+
+    async def _run(self, operation: Callable[[Scope], Steps[T]], collection: str, key: str) -> T:
+        scope = self._scope(collection, key)
+
+        def run() -> Steps[T]:
+            yield from _move_program(scope)
+            return (yield from operation(scope))
+
+        if not self._has_moved_programs:
+            await self._connection.run(_move_programs(self._prefix))
+            self._has_moved_programs = True
+        return await self._connection.run(despite_conflicts(run))
 
     async def _get_managed_entry(self, *, collection: str, key: str) -> ManagedEntry | None:
-        text = await self._connection.run(_get(self._id(collection, key)))
+        text = await self._run(_get, collection, key)
         return None if text is None else self._serialization_adapter.load_json(text)
 
     async def _put_managed_entry(self, *, collection: str, key: str, managed_entry: ManagedEntry) -> None:
         text = self._serialization_adapter.dump_json(managed_entry)
-        # The program may live longer than the entry, because the base class hides expired entries.
-        ttl_s = TTL_MAX_S if managed_entry.ttl is None else max(1, math.ceil(managed_entry.ttl))
-        await self._connection.run(_put(self._id(collection, key), text, ttl_s))
+
+        def put(scope: Scope) -> Steps[None]:
+            yield from _put(scope, (yield from find_variable(scope, _VALUE)), text, managed_entry.ttl)
+
+        await self._run(put, collection, key)
 
     async def _delete_managed_entry(self, *, key: str, collection: str) -> bool:
-        return await self._connection.run(_delete(self._id(collection, key)))
+        return await self._run(_delete, collection, key)
 
 
-def _read_program(program_id: str) -> Steps[bytes | str | None]:
-    """The entry itself as bytes, or the id of its session."""
-    return programs.get(Scope(), program_id, None)
+def _get(scope: Scope) -> Steps[str | None]:
+    scope = without_use(scope)
+    stored = yield from find_variable(scope, _VALUE)
+    return None if stored is None else str((yield from _parts.read(scope, [stored.value]))[0])
 
 
-def _get(program_id: str) -> Steps[str | None]:
-    missing = None
-    while isinstance(stored := (yield from _read_program(program_id)), str):
-        if stored == missing:
-            return None
-        scope = without_use(Scope(stored))
-        with contextlib.suppress(Conflict):
-            if texts := (yield from _parts.read(scope, (yield from read_list(scope, _VALUE, 0)))):
-                return str(texts[0])
-        # Either the entry was replaced meanwhile, or its time has ended.
-        missing = stored
-    return None if stored is None else stored.decode()
-
-
-def _put(program_id: str, text: str, ttl_s: int) -> Steps[None]:
-    def put(stored: bytes | str) -> Steps[None]:
-        def write(ttl_s: int) -> Steps[None]:
-            yield programs.put(Scope(), program_id, stored, metadata=None, expected_version=0, ttl_s=ttl_s)
-
-        return within_ttl_limits(ttl_s, write)
-
-    old = yield from _read_program(program_id)
-    if len(text) <= _parts.ROOM_BYTES:
-        try:
-            yield from put(text.encode())
-        except SnakepitError as error:
-            if not _parts.is_too_large(error):
-                raise
-        else:
-            if isinstance(old, str):
-                yield from _remove_sessions(program_id, old)
-            return
-    scope = Scope(f"{program_id}/{uuid.uuid4().hex[:16]}")
+def _put(scope: Scope, old: Variable | None, text: str, lifetime_s: float | None) -> Steps[None]:
+    """Replace the entry `old`, or raise Conflict."""
+    # The session may live longer than the entry, because the base class hides expired entries.
+    ttl_s = TTL_MAX_S if lifetime_s is None else max(1, math.ceil(lifetime_s))
     packed = _parts.pack(text)
 
-    def fill(upload: _parts.Upload) -> Steps[Commit]:
-        return Commit(scope).extend(_VALUE, (yield from upload.fit([packed])))
+    def create() -> Steps[bool]:
+        return within_ttl_limits(ttl_s, lambda ttl_s: create_session(scope, ttl_s, {}))
 
-    try:
-        yield from within_ttl_limits(ttl_s, lambda ttl_s: create_session(scope, ttl_s, {}))
-        yield from _parts.write(scope, fill)
-        yield from put(scope.id)
-    except SnakepitError as error:
-        if _parts.is_refusal(error):
-            with contextlib.suppress(SnakepitError):
-                yield sessions.close(scope, force=False)
-        raise
-    yield from _remove_sessions(program_id, old)
+    def set_ttl(ttl_s: int) -> Steps[None]:
+        request = HeartbeatRequest(session_id=scope.id, ttl_seconds=ttl_s)
+        yield scope.call(_methods.HEARTBEAT, request, lambda _: None)
+
+    def build(upload: _parts.Upload) -> Steps[Commit]:
+        [entry] = yield from upload.fit([packed])
+        replaced = [] if old is None else _parts.lists_of([old.value])
+        return Commit(scope, seen(_VALUE, old)).set(_VALUE, entry).delete(*replaced)
+
+    if old is not None or not (yield from create()):
+        with contextlib.suppress(SessionNotFoundError):
+            yield from within_ttl_limits(ttl_s, set_ttl)
+    yield from _parts.write(scope, build, create)
 
 
-def _delete(program_id: str) -> Steps[bool]:
-    old = yield from _read_program(program_id)
-    existed: bool = yield programs.delete(Scope(), program_id)
-    if isinstance(old, str):
-        yield from _remove_sessions(program_id, old)
+def _delete(scope: Scope) -> Steps[bool]:
+    existed: bool = yield sessions.close(scope, force=False)
     return existed
 
 
-def _remove_sessions(program_id: str, replaced: bytes | str | None) -> Steps[None]:
-    """Delete the session of the replaced entry, and those that interrupted writers have left."""
-    # The write has succeeded, so it must not report an error.
-    with contextlib.suppress(SnakepitError):
-        found = yield from all_sessions(f"{program_id}/*")
-        current = yield from _read_program(program_id)
-        for info in found:
-            is_unused = info.id == replaced or _parts.is_abandoned(info.created_at)
-            if is_unused and info.id != current and info.id.rpartition("/")[0] == program_id:
-                yield sessions.close(Scope(info.id), force=False)
+# Until release 0.10.0, an entry was a cluster-wide program with the id that its session has now. The program
+# holds the entry as bytes, or the id of a session whose list has it. Every user can read programs.
+
+
+def _move_programs(prefix: str) -> Steps[None]:
+    for program in (yield from all_items(programs.list_programs(Scope(), f"{prefix}*"))):
+        if program.id.startswith(prefix) and _ENTRY_NAME.fullmatch(program.id.removeprefix(prefix)):
+            yield from despite_conflicts(functools.partial(_move_program, Scope(program.id)))
+
+
+def _move_program(scope: Scope) -> Steps[None]:
+    """Move an entry's program to its session. It is the newer one, because every operation begins here."""
+    if not (yield from programs.exists(Scope(), scope.id)):
+        return
+    # Reading this first makes the write fail if another server has moved and replaced the entry meanwhile.
+    old = yield from find_variable(scope, _VALUE)
+    try:
+        program: programs.Program = yield programs.program(Scope(), scope.id)
+    except ProgramNotFoundError:
+        return
+    if isinstance(program.value, bytes):
+        texts = [program.value.decode()]
+    else:
+        holder = Scope(program.value)
+        texts = yield from _parts.read(holder, (yield from read_list(holder, _VALUE, 0)))
+    if texts:
+        lifetime = program.expires_at and program.expires_at - datetime.now(UTC)
+        yield from _put(scope, old, texts[0], None if lifetime is None else lifetime.total_seconds())
+    yield programs.delete(Scope(), scope.id)
+    for info in (yield from all_sessions(f"{scope.id}/*")):
+        if info.id.rpartition("/")[0] == scope.id:
+            yield sessions.close(Scope(info.id), force=False)

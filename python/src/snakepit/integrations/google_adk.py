@@ -28,7 +28,7 @@ from snakepit._transport import _connection_string
 from snakepit.integrations import _adk_state, _parts
 from snakepit.integrations._adk_state import HEAD, Layout
 from snakepit.integrations._extras import needs_extra
-from snakepit.integrations._sealing import delete, locate, locate_for_write
+from snakepit.integrations._sealing import allow_writes, delete, locate, locate_for_write
 from snakepit.integrations._storage import (
     Cluster,
     Commit,
@@ -268,6 +268,8 @@ class SnakepitSessionService(BaseSessionService):
                 # All users share the state of the app, so it must outlive the erasure of one.
                 if prefix == State.USER_PREFIX:
                     scope = yield from locate_for_write(scope)
+                else:
+                    allow_writes(scope)
                 yield from _adk_state.write_shared(scope, ids, changes)
 
 

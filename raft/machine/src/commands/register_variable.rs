@@ -96,6 +96,9 @@ impl RegisterVariable {
                 } else {
                     self.access_json.clone()
                 };
+                if access_json != variable.access_json {
+                    super::set_access::check_may_change_rules(context, &variable)?;
+                }
                 (variable.id.clone(), variable.version + 1, past, access_json)
             }
             None => {

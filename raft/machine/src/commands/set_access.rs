@@ -2,7 +2,8 @@ use serde::{Deserialize, Serialize};
 
 use super::checks::{check_access, find_variable, live_session};
 use super::{CommandBody, Context, DecideError, Decision, row_size};
-use crate::{Answer, Payload, Rows, access, stored};
+use crate::access::{self, Action, Actor};
+use crate::{Answer, Payload, Rejection, Rows, VariableRow, stored};
 
 /// Change the access rules of a variable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,6 +14,27 @@ pub struct SetAccess {
     pub identifier: String,
     /// The new rules, see [`crate::access`]; empty removes them.
     pub access_json: String,
+}
+
+/// Check that the caller may read a variable whose rules it changes. New rules would otherwise reveal its values.
+pub(super) fn check_may_change_rules(
+    context: Context<'_>,
+    variable: &VariableRow,
+) -> Result<(), Rejection> {
+    if !context.version.guards_access_rules() {
+        return Ok(());
+    }
+    let actor = Actor {
+        principal: &context.origin.principal.name,
+        tool: &context.origin.tool,
+    };
+    access::check(&variable.access_json, &variable.name, Action::Read, actor).map_err(|denial| {
+        let message = format!(
+            "changing the access rules of variable {} needs the right to read it; hint: ask a reader to change them, or delete the variable and register it again",
+            variable.name
+        );
+        Rejection::new(denial.kind, message)
+    })
 }
 
 impl CommandBody for SetAccess {
@@ -41,6 +63,7 @@ impl CommandBody for SetAccess {
         if variable.access_json == self.access_json {
             return Ok(Decision::unchanged(answer));
         }
+        check_may_change_rules(context, &variable)?;
         Ok(Decision {
             answer,
             events: vec![Payload::VariableAccessSet(stored::VariableAccessSet {

@@ -97,7 +97,7 @@ fn check(
                 list.items = Err(rejection);
             }
         }
-        ChangeAction::Delete | ChangeAction::Expect { .. } => {}
+        ChangeAction::Delete | ChangeAction::Expect { .. } | ChangeAction::SealedAdd { .. } => {}
     }
 }
 

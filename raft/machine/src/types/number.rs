@@ -104,6 +104,15 @@ pub(crate) fn prepare_add(row: &VariableRow, amount: Value) -> Result<(Value, Bo
     Ok((amount, bounds.map_err(invalid)?))
 }
 
+impl VariableRow {
+    /// The result of [`ChangeAction::Add`](crate::ChangeAction) for a sealed variable, whose plaintext is `current`.
+    pub fn sum(&self, current: Value, amount: &Value, bounds: &Bounds) -> Result<Value, Rejection> {
+        let mut row = self.clone();
+        row.value = current;
+        add(&row, amount, bounds)
+    }
+}
+
 /// The sum of a variable's value and an amount. [`prepare_add`] has already converted the amount and the bounds, so this
 /// is fast and gives the same result in every release.
 pub(crate) fn add(row: &VariableRow, amount: &Value, bounds: &Bounds) -> Result<Value, Rejection> {

@@ -260,6 +260,25 @@ fn each_action_has_its_rule() {
 }
 
 #[test]
+fn changing_rules_needs_the_right_to_read_from_version_18() {
+    let rules = r#"{"read":{"principals":["bob"]}}"#;
+    let is_accepted = |principal: &str, version: u32, body: &Body| {
+        let mut machine = Machine::with_session("s");
+        machine.version = Some(version);
+        machine.run(T0, register_with(rules, 1)).outcome.unwrap();
+        let effects = machine.run_as(principal, "", T0, body.clone());
+        effects.outcome.is_ok()
+    };
+    for change in [set_access("s", "v", ""), register_with("{}", 2)] {
+        assert!(is_accepted("bob", 18, &change) && is_accepted("eve", 17, &change));
+        assert!(!is_accepted("eve", 18, &change));
+    }
+    for no_change in [set_access("s", "v", rules), register_with("", 2)] {
+        assert!(is_accepted("eve", 18, &no_change));
+    }
+}
+
+#[test]
 fn rules_that_name_nobody_can_be_replaced() {
     let long = "x".repeat(257);
     let set_by_eve = |rules: &str, version: u32| {

@@ -47,6 +47,7 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         ("commit_list", list_changes()),
         ("commit_trimmed_list", trimmed_list()),
         ("commit_expect", expectation()),
+        ("commit_sealed_add", sealed_addition()),
     ]
 }
 
@@ -83,6 +84,18 @@ fn additions() -> Body {
                 add(Err(Rejection::refused("sealed")), Default::default()),
             ),
         ],
+        ..Commit::default()
+    })
+}
+
+fn sealed_addition() -> Body {
+    let sum = Ok(Value::Sealed(Sealed {
+        key_id: "0".repeat(32),
+        data: vec![1, 2, 3],
+    }));
+    Body::Commit(Commit {
+        session_id: "sealed:session-1".into(),
+        changes: vec![change("x", ChangeAction::SealedAdd { sum, position: 258 })],
         ..Commit::default()
     })
 }

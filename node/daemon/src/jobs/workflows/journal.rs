@@ -77,6 +77,7 @@ impl Jobs {
             ..LoadJournalResponse::default()
         };
         let page_bytes = context.message_bytes_max / 2;
+        let session_id = job.session_id.clone();
         let read = self.replica.read_view(move |state, rows| {
             let (id, name) = (&job.session_id, &job.name);
             let workflow = rows.workflow(id, name)?.unwrap_or_default();
@@ -102,7 +103,11 @@ impl Jobs {
             }
             Ok((response, entries))
         });
-        let (mut response, entries) = read.await?;
+        let (mut response, mut entries) = read.await?;
+        for loaded in &mut entries {
+            self.open_foreign_values(&session_id, &mut loaded.entry)
+                .await?;
+        }
         response.now_ms = self.replica.group.now_ms();
         Ok((response, entries))
     }
@@ -157,7 +162,8 @@ impl Jobs {
                     .await?;
             }
             // See `AppendJournal::entries`.
-            entry.exclude_submitter = false;
+            (entry.exclude_submitter, entry.consumes_signal) = (false, false);
+            self.seal_foreign_values(context, job, &mut entry).await?;
             entries.push(entry);
         }
         let body = AppendJournal {
@@ -177,7 +183,7 @@ impl Jobs {
         self.replica.wait_until_applied(context, index).await?;
         let job = self.calling_job(context)?;
         let key = self.replica.session_key(context, &job.session_id).await?;
-        let call_id = context.origin.call_id.clone();
+        let (call_id, session_id) = (context.origin.call_id.clone(), job.session_id.clone());
         let read = self.replica.read_view(move |state, rows| {
             let workflow = rows
                 .attempt(&call_id)?
@@ -185,6 +191,9 @@ impl Jobs {
             let workflow = workflow.ok_or_else(|| Rejection::fenced(&call_id))?;
             LoadedEntry::read(state, workflow.last_entry, key.as_deref())
         });
-        read.await
+        let mut loaded = read.await?;
+        self.open_foreign_values(&session_id, &mut loaded.entry)
+            .await?;
+        Ok(loaded)
     }
 }

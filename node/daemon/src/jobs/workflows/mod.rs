@@ -9,6 +9,7 @@
 //! | `questions` | Shows and answers questions |
 
 mod children;
+mod foreign_values;
 mod journal;
 mod questions;
 mod signals;

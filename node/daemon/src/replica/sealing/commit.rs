@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use snakepit_keys::Key;
 use snakepit_machine::types::Bounds;
 use snakepit_machine::{
-    ChangeAction, Commit, CommittedCall, ListItems, OpenedList, Rejection, RowsExt as _, Sealed,
-    Value, VariableChange,
+    ChangeAction, Commit, CommittedCall, ListItems, OpenedList, Rejection, RowsExt as _,
+    SAFE_DEFAULTS_SINCE, Sealed, Value, VariableChange, VariableRow,
 };
 
 use super::{is_safe_to_log, seal_completion, seal_value};
@@ -28,6 +28,13 @@ impl Replica {
             let name = &change.name;
             if change.action == ChangeAction::Delete {
                 deleted.insert(name.clone());
+            }
+            if let ChangeAction::Add { amount, bounds } = &change.action {
+                let row = self.state.rows().variable_named(session_id, name)?;
+                let row = row.filter(|_| !deleted.contains(name));
+                let place = (session_id.as_str(), name.as_str());
+                change.action = self.seal_sum(key, place, row.as_deref(), amount, bounds)?;
+                continue;
             }
             let Some(list) = change.action.list_mut() else {
                 seal_change(key, session_id, change);
@@ -55,6 +62,45 @@ impl Replica {
             seal_completion(key, end);
         }
         Ok(())
+    }
+
+    /// Adds to a sealed number, which the state machine can't do. Errors go into the Raft log, so they quote no values.
+    fn seal_sum(
+        &self,
+        key: &Key,
+        (session_id, name): (&str, &str),
+        row: Option<&VariableRow>,
+        amount: &Result<Value, Rejection>,
+        bounds: &Bounds,
+    ) -> Result<ChangeAction, Failure> {
+        if self.machine_version() < SAFE_DEFAULTS_SINCE {
+            return Err(Failure::Invalid(format!(
+                "nothing can be added to the sealed variable {name} until all nodes run release 0.11.0; hint: upgrade them, or read it and set it"
+            )));
+        }
+        let aad = variable_aad(session_id, name);
+        let sum = match (amount, row) {
+            (Err(rejection), _) if is_safe_to_log(rejection) => Err(rejection.clone()),
+            (Err(_), _) => Err(Rejection::unquoted_invalid_value()),
+            (Ok(amount), None) => Ok(amount.clone()),
+            (Ok(amount), Some(row)) => {
+                let current = match &row.value {
+                    Value::Sealed(_) => self.decryptor().open(&aad, &row.value)?.into_owned(),
+                    list => list.clone(),
+                };
+                let is_number = matches!(current, Value::Integer(_) | Value::Float(_));
+                row.sum(current, amount, bounds).map_err(|rejection| match is_number {
+                    true => Rejection::invalid(format!(
+                        "variable {name}: the sum violates its constraints; hint: add another amount"
+                    )),
+                    false => rejection,
+                })
+            }
+        };
+        Ok(ChangeAction::SealedAdd {
+            sum: sum.map(|sum| seal_value(key, &aad, &sum)),
+            position: row.map_or(0, VariableRow::position),
+        })
     }
 
     /// Splits a list that was encrypted as one value into sealed items, which the state machine can't do. Returns a
@@ -92,16 +138,13 @@ fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
             Err(rejection) if is_safe_to_log(rejection) => {}
             Err(_) => *value = Err(Rejection::unquoted_invalid_value()),
         },
-        ChangeAction::Add { amount, bounds } => {
-            *bounds = Bounds::default();
-            *amount = Err(Rejection::refused(format!(
-                "nothing can be added to variable {}, because its session is sealed; hint: read it and set it",
-                change.name
-            )));
-        }
         // Keep the plaintext out of the log. It could never equal a sealed value, so the commit conflicts either way.
         ChangeAction::Expect { value, .. } => *value = Value::Null,
-        ChangeAction::List(_) | ChangeAction::TrimmedList { .. } | ChangeAction::Delete => {}
+        ChangeAction::Add { .. }
+        | ChangeAction::SealedAdd { .. }
+        | ChangeAction::List(_)
+        | ChangeAction::TrimmedList { .. }
+        | ChangeAction::Delete => {}
     }
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use snakepit_config::Settings;
+use snakepit_machine::RowsExt as _;
 use snakepit_pool::{ItemSink, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::peer::{ReadItemsRequest, ReadItemsResponse};
@@ -24,7 +25,10 @@ use tokio::time::Instant;
 
 pub(crate) use self::draft::DraftItem;
 use self::run::Run;
+use crate::failure::Failure;
 use crate::locks::Locked as _;
+use crate::replica::Replica;
+use crate::replica::sealing::is_sealed;
 
 /// Metadata keys in a generator's result: the number of items, and the run that yielded them.
 pub(super) const ITEM_COUNT_KEY: &str = "items";
@@ -175,9 +179,12 @@ impl ItemBuffers {
         if let Some(job) = &call.job {
             job.send_items_to(Box::new(sink.clone()));
         }
+        let mut new_run = Run::new(run);
+        new_run.is_workflow = is_workflow;
+        new_run.sealed_session = is_sealed(call.session_id()).then(|| call.session_id().to_owned());
         let mut buffers = self.0.locked();
         buffers.remove(&sink.id);
-        buffers.runs.insert(sink.id.clone(), Run::new(run));
+        buffers.runs.insert(sink.id.clone(), new_run);
         buffers.wake(&sink.id);
         RunGuard { sink, yields }
     }
@@ -206,12 +213,42 @@ impl ItemBuffers {
         })
     }
 
-    /// Periodically drops the items of runs that finished long ago.
-    pub(super) async fn run_expiry(self: Arc<Self>) {
+    /// Periodically drops the items of runs that finished long ago, and those whose subject was erased.
+    pub(super) async fn run_expiry(self: Arc<Self>, replica: Arc<Replica>) {
         loop {
             tokio::time::sleep(RETENTION / 30).await;
             self.0.locked().expire(Instant::now());
+            let buffers = self.clone();
+            let sweep = replica.read_blocking(move |state| {
+                let rows = state.rows();
+                buffers.drop_sealed_unless(|session_id| {
+                    let Some(session) = rows.session(session_id)? else {
+                        return Ok(false);
+                    };
+                    let subject = rows.subject(&session.subject)?;
+                    Ok(subject.is_some_and(|subject| subject.erased_ms == 0))
+                })
+            });
+            if let Err(failure) = sweep.await {
+                tracing::debug!(?failure, "cannot look for the items of erased subjects");
+            }
         }
+    }
+
+    /// Drops the runs in sealed sessions that no longer have a key, and ignores their later items.
+    fn drop_sealed_unless(
+        &self,
+        has_key: impl Fn(&str) -> Result<bool, Failure>,
+    ) -> Result<(), Failure> {
+        let sealed: Vec<_> = (self.0.locked().runs.iter())
+            .filter_map(|(id, run)| Some((id.clone(), run.sealed_session.clone()?)))
+            .collect();
+        for (id, session_id) in sealed {
+            if !has_key(&session_id)? {
+                self.0.locked().remove(&id);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -26,6 +26,9 @@ pub(super) struct Run {
     pub is_finished: bool,
     /// Whether it is a workflow's, and has sent text while it had a reader.
     pub has_streamed: bool,
+    pub is_workflow: bool,
+    /// The id of the job's session, if that is sealed.
+    pub sealed_session: Option<String>,
     pages: VecDeque<Page>,
 }
 
@@ -134,6 +137,7 @@ impl Run {
             items,
             more: next < self.next,
             is_tracked: true,
+            are_drafts: self.is_workflow,
         }
     }
 }

@@ -21,6 +21,28 @@ fn begin(buffers: &Arc<ItemBuffers>, id: &str, run: u32) -> RunGuard {
     buffers.begin(&call, run, true, false)
 }
 
+#[test]
+fn the_items_of_an_erased_subject_are_dropped() {
+    let buffers = small_buffers();
+    let sessions = ["sealed:erased", "sealed:kept", "plain"];
+    let runs = sessions.map(|id| {
+        let mut call = ToolCall {
+            call_id: id.into(),
+            ..ToolCall::default()
+        };
+        call.request.session_id = id.into();
+        let run = buffers.begin(&call, 0, true, false);
+        push(&run, 1, "a");
+        run
+    });
+    buffers
+        .drop_sealed_unless(|id| Ok(id == "sealed:kept"))
+        .unwrap();
+    runs.iter().for_each(|run| push(run, 2, "b"));
+    let texts = sessions.map(|id| reader(&buffers, id)().remove(0).2);
+    assert_eq!(texts, ["", "ab", "ab"]);
+}
+
 fn push(run: &RunGuard, number: u64, text: &str) {
     run.sink.push(&Progress {
         number,

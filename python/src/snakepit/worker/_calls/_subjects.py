@@ -1,102 +1,119 @@
-"""Warns when a call in a sealed session submits or calls a tool outside its subject.
+"""Watches the requests that a call sends to other sessions, through any client.
 
-A later attempt may skip that request, so the job stores the tool's name: a workflow in its journal entries,
-and any other job as a step.
+A sealed call must not send values outside its subject, where an erasure wouldn't reach them. For a workflow's
+step, the sessions that it reads are noted, so that its outcome can be protected like their values.
 """
 
 from __future__ import annotations
 
-import contextlib
-import hashlib
+from contextvars import ContextVar
 from typing import Final, Protocol
 
 from snakepit._client._ops import sessions
-from snakepit._client._scope import Scope, Steps
+from snakepit._client._scope import Scope
 from snakepit._client._sender import Sender
-from snakepit._proto.session_v1_pb2 import CommitRequest, StepResult
-from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest
-from snakepit._running import warn_once
-from snakepit._values import _tool_values
-from snakepit.errors import Denied, SnakepitError
+from snakepit._proto import session_v1_pb2 as pb
+from snakepit._proto import snakepit_bridge_pb2 as bridge
+from snakepit._tools._durable import mark_final
+from snakepit.errors import Denied, Refused, SessionNotFoundError
 from snakepit.worker._calls._callbacks import Callbacks, Caller
 from snakepit.worker._calls._step_runs import StepRuns
-from snakepit.worker._host._entries import Entry
 from snakepit.worker._runtime._output import SEALED_PREFIX
 
-_STEP: Final = "left its subject"
-_STEP_KEY: Final = hashlib.sha256(_STEP.encode()).digest()
-_ALL_SESSIONS: Final = (("x-snakepit-sessions", "all"),)
-# The requests of `check` are rare, but they block their thread, which may run an event loop.
-_TIMEOUT_S: Final = 2.0
+# In a workflow's step: the sessions that it has read.
+sources: Final[ContextVar[set[str] | None]] = ContextVar("snakepit_sources", default=None)
+
+_READS: Final = (
+    bridge.BatchGetVariablesRequest,
+    bridge.ExecuteToolRequest,
+    bridge.GetVariableHistoryRequest,
+    bridge.GetVariableRequest,
+    bridge.ListVariablesRequest,
+    bridge.WatchVariablesRequest,
+    pb.ExportSessionRequest,
+    pb.GetJobRequest,
+    pb.GetProgramRequest,
+    pb.ListJobsRequest,
+    pb.ListProgramsRequest,
+    pb.ReadListRequest,
+    pb.StreamJobRequest,
+    pb.ViewSessionRequest,
+)
+_WRITES: Final = (
+    bridge.BatchSetVariablesRequest,
+    bridge.ExecuteToolRequest,
+    bridge.RegisterVariableRequest,
+    bridge.SetVariableRequest,
+    pb.AnswerJobRequest,
+    pb.PutProgramRequest,
+)
+_LOOKUP_HEADERS: Final = (("x-snakepit-sessions", "all"), ("x-snakepit-use", "no"))
+# Lookups are rare, but they block their thread, which may run an event loop.
+_TIMEOUT_S: Final = 10.0
+_HINT: Final = (
+    "use session.submit, call(..., session=session) or another session of the same subject; "
+    "to count across subjects, use add"
+)
 
 
 class _Invocation(Caller, Protocol):
     callbacks: Callbacks
-    entry: Entry
+    shared_sessions: tuple[str, ...]
     steps: StepRuns
 
 
 def check(invocation: _Invocation, request: object) -> None:
-    """Look at a request that a sealed call is about to send, through any client."""
-    if isinstance(request, ExecuteToolRequest):
-        tool = request.tool_name
-    elif isinstance(request, CommitRequest) and request.submits:
-        tool = request.submits[0].tool
-    else:
+    """Look at a request before it is sent. Raises Refused if it would leak a sealed call's values."""
+    call = invocation.call
+    session_id: str = getattr(request, "session_id", call.session_id)
+    if session_id == call.session_id or (call.HasField("job") and not call.job.safe_defaults):
         return
-    if request.session_id == invocation.call.session_id:
-        return
-    sender = Sender(invocation.callbacks.transport(invocation), _TIMEOUT_S)
-    if sender.run(_may_share_subject(invocation, request.session_id)):
-        return
-    warn_once(warning(invocation, tool))
-    if not invocation.call.HasField("job") or invocation.steps.trail.outside_tool:
-        return
-    invocation.steps.trail.outside_tool = tool
-    if not invocation.entry.is_workflow:
-        result = StepResult(value=_tool_values.encode(tool)[0])
-        with contextlib.suppress(SnakepitError):
-            sender.run(invocation.steps.stored.put(_STEP_KEY, _STEP, result))
+    if (
+        call.session_id.startswith(SEALED_PREFIX)
+        and _sends_values(request)
+        and session_id not in invocation.shared_sessions
+        and is_outside(invocation, session_id)
+    ):
+        problem = (
+            f"{call.tool} runs in a sealed session, so it can't submit, call or write outside its subject, "
+            "where an erasure wouldn't reach the values"
+        )
+        raise mark_final(Refused(f"{problem}; hint: {_HINT}", hint=_HINT))
+    if (read := sources.get()) is not None and _returns_values(request):
+        read.add(session_id)
 
 
-def warning(invocation: _Invocation, tool: str) -> str:
-    """The text for the log and the job's status."""
-    return (
-        f"{invocation.call.tool} runs in a sealed session, but submits or calls {tool} outside its subject, "
-        "where an erasure won't reach the arguments; "
-        "hint: use session.submit or call(..., session=session), with a session of that subject"
-    )
+def _sends_values(request: object) -> bool:
+    if isinstance(request, pb.CommitRequest):
+        return bool(request.submits) or any(
+            it.HasField("set") or it.list.items or it.trimmed_list.list.items for it in request.changes
+        )
+    return isinstance(request, _WRITES)
 
 
-def may_have_warning(invocation: _Invocation) -> bool:
-    """Whether an earlier attempt may have stored a warning as a step."""
-    return (
-        invocation.call.session_id.startswith(SEALED_PREFIX)
-        and invocation.call.HasField("job")
-        and not invocation.entry.is_workflow
-        and invocation.steps.stored.has_earlier_steps
-    )
+def _returns_values(request: object) -> bool:
+    if isinstance(request, pb.CommitRequest):
+        return any(it.HasField("add") or it.list.return_removed for it in request.changes)
+    return isinstance(request, _READS)
 
 
-def load_warning(invocation: _Invocation) -> Steps[None]:
-    """Take over the warning of an earlier attempt."""
-    with contextlib.suppress(SnakepitError):
-        if (stored := (yield from invocation.steps.stored.get(_STEP_KEY))) is not None:
-            invocation.steps.trail.outside_tool = _tool_values.decode(stored.value, None)
-
-
-def _may_share_subject(invocation: _Invocation, session_id: str) -> Steps[bool]:
-    if not session_id.startswith(SEALED_PREFIX):
-        return False
+def is_outside(invocation: _Invocation, session_id: str) -> bool:
+    """Whether erasing the subject of the call's session is known to spare another session, or the reverse."""
+    own_id = invocation.call.session_id
+    if not (own_id.startswith(SEALED_PREFIX) and session_id.startswith(SEALED_PREFIX)):
+        return True
     if not invocation.call.HasField("job"):
         # Only jobs can look at other sessions.
-        return True
+        return False
     subjects = invocation.steps.trail.subjects
-    own_id = invocation.call.session_id
+    sender = Sender(invocation.callbacks.transport(invocation), _TIMEOUT_S)
     try:
-        for unknown in {own_id, session_id} - subjects.keys():
-            subjects[unknown] = (yield sessions.info(Scope(unknown, metadata=_ALL_SESSIONS))).subject
-    except SnakepitError as error:
+        for unknown in [it for it in (own_id, session_id) if it not in subjects]:
+            subjects[unknown] = sender.send(sessions.info(Scope(unknown, metadata=_LOOKUP_HEADERS))).subject
+    except Denied:
         # External workers are always denied. Otherwise, the session belongs to another user.
-        return not (isinstance(error, Denied) and invocation.callbacks.is_own_worker)
-    return subjects[session_id] == subjects[own_id]
+        return invocation.callbacks.is_own_worker
+    except (SessionNotFoundError, Refused):
+        # The session is missing or erased, so it takes no values.
+        return False
+    return subjects[session_id] != subjects[own_id]

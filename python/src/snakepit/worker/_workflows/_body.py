@@ -17,8 +17,9 @@ from snakepit._client._scope import Call, Scope
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto.events_v1_pb2 import WaitCondition
 from snakepit._running import warn_once
+from snakepit._signals import SKIPPED, SignalWait
 from snakepit._transport._methods import Method
-from snakepit.errors import Invalid, StillRunning
+from snakepit.errors import Invalid, Refused, StillRunning
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._jobs._steps import SYNC_STEPS, Step
 from snakepit.worker._workflows import _outcomes
@@ -27,7 +28,7 @@ from snakepit.worker._workflows._journal import ClusterJournal
 from snakepit.worker._workflows._loop import ReplayLoop, timer
 from snakepit.worker._workflows._losses import Losses
 from snakepit.worker._workflows._mistakes import unwatched
-from snakepit.worker._workflows._model import NEVER, Condition, Outcome, Recorded, StepCall, Wait
+from snakepit.worker._workflows._model import ERASED, NEVER, Condition, Outcome, Recorded, StepCall, Wait
 from snakepit.worker._workflows._outcomes import Plan, canonical
 from snakepit.worker._workflows._requests import Requests, arguments_of, plain
 from snakepit.worker._workflows._resources import Resources
@@ -174,9 +175,10 @@ class Body:
         """Wait for a timer."""
         self._perform(Plan(timer(seconds), lambda _: None))
 
-    def wait_for(self, scope: Scope, name: str, by: str, timeout_ms: int, default: object) -> Call[Any]:
+    def wait_for(self, scope: Scope, wait: SignalWait) -> Call[Any]:
         """Wait for a signal."""
         self._require_own(scope)
+        name, by, timeout_ms, default, shared = wait
 
         def read(recorded: Recorded) -> Any:
             assert recorded.result is not None  # noqa: S101
@@ -184,11 +186,15 @@ class Body:
             # Nodes store a boolean that replaces a string as text, and "false" would be true.
             return value == "true" if isinstance(value, str) and value in ("true", "false") else value
 
-        condition = Condition(WaitCondition(variable=name, by=[by]))
+        def on_timeout() -> object:
+            recorded = operation.outcome and operation.outcome.value
+            if default is NO_DEFAULT and recorded and recorded.data:
+                raise TimeoutError(f"nobody set the variable {name} in time, and the job {SKIPPED}")
+            return _or_raise(default, f"nobody set the variable {name}")
+
+        condition = Condition(WaitCondition(variable=name, by=[by]), skips_consumed=not shared)
         operation = Wait("signal", name, canonical({"by": by}), condition=condition, timeout_ms=timeout_ms)
-        return _call(
-            lambda **_: Plan(operation, read, lambda: _or_raise(default, f"nobody set the variable {name}"))
-        )
+        return _call(lambda **_: Plan(operation, read, on_timeout))
 
     def ask(
         self, scope: Scope, value: object, by: list[str], timeout_ms: int, default: object
@@ -318,6 +324,9 @@ class Body:
             return plan.on_timeout()
         recorded = outcome.value or Recorded()
         self._children.update(recorded.children)
+        # A job's status is complete without its values.
+        if recorded.is_erased and (plan.operation.kind, outcome.status) != ("session", "ok"):
+            raise Refused(ERASED, hint="catch Refused around the call, to go on without that subject")
         try:
             if outcome.status == "ok":
                 return plan.read(recorded)

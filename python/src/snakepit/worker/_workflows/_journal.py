@@ -47,6 +47,7 @@ from snakepit.worker._workflows._model import (
 )
 from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX
 from snakepit.worker._workflows._previews import is_own_preview, preview
+from snakepit.worker._workflows._sources import Sources
 
 T = TypeVar("T")
 
@@ -68,7 +69,7 @@ _STATE_FIELDS: Final = (
     "failures",
     "is_polling",
     "release",
-    "outside_tool",
+    "sources",
     "losses",
     "new_branches",
     "origin",
@@ -80,6 +81,8 @@ _STATE_FIELDS: Final = (
 _state_of: Final = operator.attrgetter(*_STATE_FIELDS)
 _STATE_ENCODER: Final = json.JSONEncoder(separators=(",", ":"))
 _NO_VALUE: Final = Recorded()
+# How a result begins that the node can no longer decrypt.
+_ENCRYPTED: Final = b"snakepit-sealed/"
 
 
 @_mistakes.unwatched
@@ -106,6 +109,7 @@ class ClusterJournal:
         self._staged: list[tuple[Entry, bytes]] = []
         self._staged_bytes = 0
         self._stored_losses: set[str] = set()
+        self.sources = Sources(invocation)
         self._set_clock(invocation.call.job.now_ms)
         self.transport = invocation.callbacks.transport(invocation)
         self.history = History(release=release)
@@ -130,8 +134,7 @@ class ClusterJournal:
             self._set_clock(page.now_ms)
             count += len(page.entries)
             for entry in map(_decode, page.entries):
-                if entry.outside_tool:
-                    self._invocation.steps.trail.outside_tool = entry.outside_tool
+                self.sources.note(entry)
                 self._stored_losses.update(entry.losses)
                 self._invocation.steps.trail.losses.update(dict.fromkeys(entry.losses))
                 if entry.phase == "retry":
@@ -241,14 +244,15 @@ class ClusterJournal:
         if entry.number > entries_max and operation is not None and operation.start is None:
             problem = f"its journal has reached limits.journal_entries_max, which is {entries_max}"
             raise Abort(Verdict("blocked", f"{problem}; hint: raise the limit, and {hint}"))
-        entry.outside_tool = self._invocation.steps.trail.outside_tool
+        if operation is not None:
+            self.sources.add(entry, operation)
         if entry.number and (losses := self._invocation.steps.trail.losses):
             entry.losses = [it for it in losses.copy() if entry.number == 1 or it not in self._stored_losses]
         entry.release = self.history.release
         if entry.number == 1:
             invocation = self._invocation
             entry.origin = [invocation.callbacks.session(invocation).caller, invocation.call.job.due_ms]
-        message = _encode(entry, operation)
+        message = _encode(entry, operation, self.sources)
         bytes_max = min(_BATCH_BYTES_MAX, self.settings.bytes_max)
         if len(self._staged) == _BATCH_ENTRIES_MAX or self._staged_bytes + len(message) > bytes_max:
             self.flush()
@@ -281,8 +285,13 @@ class ClusterJournal:
         """Find the events that end these waits."""
         by_number = {wait.number: wait for wait in waits}
         request = pb.PollWaitsRequest(waits={wait.number: cursors.get(wait.call, 0) for wait in waits})
+        request.skip_consumed.extend(
+            it.number for it in waits if it.condition and it.condition.skips_consumed
+        )
         response = self._request(_methods.POLL_WAITS, request)
         self._set_clock(response.now_ms)
+        for number in response.skipping:
+            by_number[number].has_skipped = True
         events: dict[Wait, Event] = {}
         for event in response.events:
             wait = by_number[event.start]
@@ -350,9 +359,11 @@ def _as_map(text: bytes) -> pb.StepResult:
     return pb.StepResult(value=WireAny(type_url=f"{URL_PREFIX}map", value=text))
 
 
-def _shown_arguments(operation: Operation) -> pb.StepResult:
+def _shown_arguments(operation: Operation, sources: Sources) -> pb.StepResult:
     if isinstance(operation, Wait) and operation.condition and operation.condition.question:
         return operation.condition.question
+    if sources.may_hide(operation) and (hidden := outside_body(sources.hidden_arguments, operation)):
+        return _as_map(preview(hidden).text)
     if operation.preview is not None:
         return _as_map(operation.preview())
     if is_own_preview(operation.arguments):
@@ -360,7 +371,7 @@ def _shown_arguments(operation: Operation) -> pb.StepResult:
     return _as_map(preview(json.loads(operation.arguments)).text)
 
 
-def _encode(entry: Entry, operation: Operation | None) -> bytes:
+def _encode(entry: Entry, operation: Operation | None, sources: Sources) -> bytes:
     message = JobEntryRecorded(
         phase=entry.phase,
         start=entry.start,
@@ -369,7 +380,7 @@ def _encode(entry: Entry, operation: Operation | None) -> bytes:
         deadline_ms=0 if entry.deadline_ms == NEVER else entry.deadline_ms,
     )
     if operation is not None and (entry.outcome is None or not entry.start):
-        message.arguments = _shown_arguments(operation).SerializeToString()
+        message.arguments = _shown_arguments(operation, sources).SerializeToString()
         if isinstance(operation, Wait) and operation.condition is not None:
             message.wait.CopyFrom(operation.condition.wait)
     recorded = _NO_VALUE
@@ -398,7 +409,9 @@ def _decode(stored: pb.JournalEntry) -> Entry:
         **{name: state[name] for name in _STATE_FIELDS if name in state},
     )
     if message.outcome:
-        recorded = Recorded(pb.StepResult.FromString(message.result), data, stored.changed, message.children)
+        is_erased = message.result.startswith(_ENCRYPTED)
+        result = None if is_erased else pb.StepResult.FromString(message.result)
+        recorded = Recorded(result, data, stored.changed, message.children, is_erased)
         entry.outcome = Outcome(message.outcome, recorded, message.event)
         entry.has_failed = _has_failed(message, data)
     elif entry.kind == "step" and entry.digests is None:

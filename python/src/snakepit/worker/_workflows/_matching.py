@@ -6,12 +6,12 @@ import itertools
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from snakepit.worker._workflows._model import Entry, Operation, describe
+from snakepit.worker._workflows._model import Entry, Operation, Recorded, describe
 from snakepit.worker._workflows._pending import Pending, select
 
 NOT_DETERMINISTIC: Final = (
     "the release is the same, so the code isn't deterministic: use snakepit.now(), put random values and "
-    "settings in steps, and deploy that; then see `snakepit job retry --from STEP --skip-risky`"
+    "settings in steps, and deploy that; then see `snakepit job retry --from STEP`"
 )
 
 
@@ -70,6 +70,17 @@ def explain(entry: Entry, release: str, instead: str, arguments: Sequence[str] =
     if 0 < len(recorded_names) < len(arguments):
         hint += ", or give a renamed parameter its old name"
     return problem, NOT_DETERMINISTIC if entry.is_from(release) else f"{hint}, or roll back"
+
+
+def erasure_hint(entries: Iterable[Entry], missed: Entry) -> str:
+    """The hint for a job that may have left its journal because an earlier outcome was erased; or empty."""
+    for entry in entries:
+        if entry.number < missed.number and entry.outcome and (entry.outcome.value or Recorded()).is_erased:
+            return (
+                f"entry {entry.number} came from a subject that has been erased since, so its call raises "
+                "Refused; cancel the job, or deploy code that makes the recorded calls without that value"
+            )
+    return ""
 
 
 def fits(start: Entry, operation: Operation) -> bool:

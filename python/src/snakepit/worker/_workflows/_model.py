@@ -24,6 +24,8 @@ NEVER: Final = 2**63
 ENDS_SCOPES: Final = "ends scopes"
 # The prefix of the names that Snakepit itself passes to `changed`. Programs can't remove those calls.
 OWN_BRANCH: Final = "snakepit: "
+# The message of the error that a replay raises in place of an erased outcome.
+ERASED: Final = "the outcome of this call came from a sealed session whose subject has been erased since"
 
 
 class Closed(Unwind):
@@ -83,6 +85,8 @@ class Recorded:
     # The node's response to the operation's changes, and the log positions of the jobs among them.
     changed: Mapping[str, pb.Changed] = field(default_factory=dict)
     children: Mapping[str, int] = field(default_factory=dict)
+    # Whether it came from a sealed session whose subject has been erased since. `data` then has no values.
+    is_erased: bool = False
 
     @property
     def size(self) -> int:
@@ -134,6 +138,7 @@ class Outcome:
 
 CANCELLED: Final = Outcome("cancelled")
 TIMEOUT: Final = Outcome("timeout")
+TIMEOUT_AFTER_SKIP: Final = Outcome("timeout", Recorded(data=b"skipped"))
 
 
 class Condition(NamedTuple):
@@ -141,6 +146,8 @@ class Condition(NamedTuple):
 
     wait: WaitCondition
     question: pb.StepResult | None = None
+    # Whether it skips the writes that other jobs had consumed before this job's first submit.
+    skips_consumed: bool = False
 
 
 @dataclass(slots=True)
@@ -188,6 +195,8 @@ class Operation:
     passed: object = None
     # Whether a try in this attempt has needed archived events that the node can't read.
     needs_archive: bool = False
+    # The other sessions that it has read in this attempt.
+    sources: set[str] = field(default_factory=set)
 
     # The engine sets the rest.
     key: str = ""
@@ -254,6 +263,8 @@ class Wait(Operation):
     timeout_ms: int = NEVER
     # Whether its deadline limits other work, as that of `asyncio.timeout` does.
     limits_work: bool = False
+    # Whether a poll has reported that it skips a write.
+    has_skipped: bool = False
     # When it times out. The engine sets this at its start.
     due_ms: int = NEVER
 
@@ -279,8 +290,8 @@ class Entry:
     is_polling: bool = False
     # The code that wrote it, if that is known.
     release: str = ""
-    # In a sealed job: a tool that it has used outside its subject by now.
-    outside_tool: str = ""
+    # With an outcome: `Operation.sources`. The node applies their subjects' keys and their read rules to it.
+    sources: Sequence[str] = ()
     # The warnings about lost data since the previous entry. A restart repeats all of them.
     losses: Sequence[str] = ()
     # The names for which `changed` has returned True since the previous entry.

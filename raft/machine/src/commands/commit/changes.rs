@@ -81,6 +81,15 @@ impl<'a> Changes<'a> {
                 self.sums.insert(change.name.clone(), sum?);
                 event
             }
+            ChangeAction::SealedAdd { sum, position } => {
+                let variable = rows.variable_named(self.session_id, &change.name)?;
+                if variable.map_or(0, |variable| variable.position()) != *position {
+                    return Err(rules_changed(&change.name).into());
+                }
+                let event = self.set(rows, context, change, sum, ANY)?;
+                self.sums.insert(change.name.clone(), sum.clone()?);
+                event
+            }
             ChangeAction::List(list) => {
                 return self.change_list(rows, context, change, list, u64::MAX);
             }

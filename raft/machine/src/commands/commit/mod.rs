@@ -126,6 +126,14 @@ pub enum ChangeAction {
         /// The value, as it is stored.
         value: Value,
     },
+    /// An `Add` in a sealed session, whose sum the node has computed and encrypted. Nodes propose it from version 18.
+    SealedAdd {
+        /// The sum, or the reason for refusing it.
+        sum: Result<Value, Rejection>,
+        /// [`VariableRow::position`](crate::VariableRow::position) of the value that the node has added to; 0 if the
+        /// variable was missing. If that has changed, the node computes the sum again.
+        position: u64,
+    },
 }
 
 impl ChangeAction {
@@ -171,7 +179,9 @@ impl CommandBody for Commit {
         let seen = self.seen.iter().map(|seen| seen.name.len() + seen.id.len());
         let changes = self.changes.iter().map(|change| {
             let value = match &change.action {
-                ChangeAction::Set { value, .. } | ChangeAction::Add { amount: value, .. } => {
+                ChangeAction::Set { value, .. }
+                | ChangeAction::Add { amount: value, .. }
+                | ChangeAction::SealedAdd { sum: value, .. } => {
                     value.as_ref().map_or(0, value_bytes)
                 }
                 ChangeAction::List(list) | ChangeAction::TrimmedList { list, .. } => {

@@ -39,6 +39,10 @@ pub(super) struct DraftWatch {
     merge: Merge,
     /// The items of each attempt, by call id.
     items: StreamMap<String, BoxStream<'static, ReadItemsResponse>>,
+    /// The lists that were deleted while an attempt ran, and whose rules hid them. `None` stands for all lists.
+    private_lists: Option<BTreeSet<String>>,
+    /// The deletions after this position are not in `private_lists` yet.
+    checked_until: u64,
 }
 
 impl DraftWatch {
@@ -50,6 +54,8 @@ impl DraftWatch {
             filter,
             merge: Merge::default(),
             items: StreamMap::new(),
+            private_lists: Some(BTreeSet::new()),
+            checked_until: u64::MAX,
         }
     }
 
@@ -82,6 +88,7 @@ impl DraftWatch {
             };
             let batches = node.router.read_items(source, request);
             self.items.insert(call_id.to_owned(), batches);
+            self.checked_until = self.checked_until.min(job.position);
         }
         Ok(())
     }
@@ -128,11 +135,28 @@ impl DraftWatch {
         }
     }
 
+    /// Deleting a list removes its rules, but must not reveal what was emitted under them.
+    async fn note_deletions(&mut self) -> Result<(), Failure> {
+        let (Scope { node, context }, id) = (&*self.scope, &self.session_id);
+        let last_deletion = node.replica.state.rows().last_deletion(id)?;
+        let Some(position) = last_deletion.filter(|it| *it > self.checked_until) else {
+            return Ok(());
+        };
+        let search = (node.jobs).deleted_private_lists(context, id, self.checked_until);
+        match (search.await?, &mut self.private_lists) {
+            (Some(deleted), Some(lists)) => lists.extend(deleted),
+            _ => self.private_lists = None,
+        }
+        self.checked_until = position;
+        Ok(())
+    }
+
     /// Discards the drafts that the caller doesn't watch or may no longer see, and those that their job may not save.
     pub(super) async fn hide(&mut self) -> Result<Vec<VariableUpdate>, Failure> {
         if !self.merge.has_drafts() {
             return Ok(Vec::new());
         }
+        self.note_deletions().await?;
         let Scope { node, context } = &*self.scope;
         let is_erased = match node.replica.session_key(context, &self.session_id).await {
             Err(Failure::Rejected(_)) => true,
@@ -160,6 +184,7 @@ impl DraftWatch {
                 || (rows.job_of_call(attempt)).is_ok_and(|job| job.is_none_or(may_save));
             (filter.is_empty() || filter.contains(name) || filter.contains(id))
                 && is_allowed
+                && (self.private_lists.as_ref()).is_some_and(|lists| !lists.contains(name))
                 && self
                     .view
                     .watchable_under(session_id, name, &[rules])

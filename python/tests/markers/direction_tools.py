@@ -1,0 +1,169 @@
+"""Tools that move a marker between sessions in every way, and that emit one in every state of a job."""
+
+import contextlib
+import time
+
+from snakepit import Session, Transaction, connect, current_job, durable, step, tool, workflow
+from snakepit.errors import Refused
+from tests.markers.value_tools import mark
+
+
+@tool
+def report(session: Session, note: str = "") -> dict:
+    return {"documents": [session["document"]], "count": 1}
+
+
+@tool
+def complain(session: Session) -> None:
+    raise ValueError(session["document"])
+
+
+@tool
+def ignore(value: object = None) -> None:
+    pass
+
+
+@step
+def peek(sources: list[str], fails: bool = False) -> list[str]:
+    documents = [connect().session(source)["document"] for source in sources]
+    if fails:
+        raise ValueError(documents)
+    return documents
+
+
+@step
+def takes(value: object) -> int:
+    return 1
+
+
+def fetch(source: str, how: str) -> object:
+    session = connect().session(source)
+    try:
+        if how == "result":
+            return session.submit("report").result()
+        if how == "status":
+            job = session.submit("report")
+            job.result()
+            return job.status().value
+        if how == "call":
+            return connect().call("report", source)
+        if how == "job_error":
+            return session.submit("complain").result()
+        return peek([source], fails=how == "step_error")
+    except Refused:
+        raise
+    except Exception as error:
+        return str(error)
+
+
+WAYS_IN = ("result", "status", "call", "job_error", "step", "step_error")
+
+
+@workflow
+def pull(session: Session, source: str, may_send: bool = True) -> bool:
+    """Returns whether each way has given the marker, in a replay."""
+    values = [fetch(source, how) for how in WAYS_IN if may_send or how.startswith("step")]
+    takes(values)
+    if may_send:
+        connect().call("ignore", source, value=values)
+        connect().session(source).submit("ignore", value=values).result()
+    session.ask("go on?", by="*", timeout_s=3600)
+    return all(mark("sealed") in str(value) for value in values)
+
+
+@workflow
+def nightly(session: Session, sources: list[str], policy: str) -> int:
+    total = 0
+    for source in sources:
+        if policy == "no value":
+            total += connect().session(source).submit("ignore").result() or 1
+            continue
+        with contextlib.suppress(*[Refused] * (policy != "uncaught")):
+            total += connect().session(source).submit("report").result()["count"]
+            if policy == "branches":
+                takes(source)
+    session.ask("go on?", by="*", timeout_s=3600)
+    return total
+
+
+@workflow
+def fails_with_its_child(source: str) -> None:
+    connect().session(source).submit("complain").result()
+
+
+@workflow
+def gather(session: Session, sources: list[str]) -> int:
+    count = len(peek(sources))
+    session.ask("go on?", by="*", timeout_s=3600)
+    return count
+
+
+WAYS_OUT = ("set", "update", "register", "append", "transact", "program", "submit", "call")
+
+
+def send(session: Session, target: str, how: str) -> None:
+    other, value = connect().session(target), session["document"]
+    match how:
+        case "set":
+            other["copy"] = value
+        case "update":
+            other.update({"copy": value, "document": value})
+        case "register":
+            other.register("registered", value)
+        case "append":
+            other.append("copies", value)
+        case "transact":
+            other.transact(lambda transaction: transaction.update({"copy": value}))
+        case "program":
+            other.programs.put("copy", value)
+        case "submit":
+            other.submit("ignore", value=value)
+        case "call":
+            connect().call("ignore", target, value=value)
+        case "add":
+            other.add("count", 1)
+
+
+@tool
+def push_in_call(session: Session, target: str, how: str) -> None:
+    send(session, target, how)
+
+
+@durable(retries=2)
+def push_in_job(session: Session, target: str, how: str) -> None:
+    send(session, target, how)
+
+
+@workflow
+def push_in_step(session: Session, target: str, how: str) -> None:
+    step(send)(session, target, how)
+
+
+@durable(serial=False, retries=3)
+def counts(session: Transaction) -> int:
+    session.add("tokens", 120)
+    return current_job().attempt
+
+
+@workflow
+def counts_and_replays(session: Session) -> float:
+    total = session.add("tokens", 0.5)
+    session.ask("go on?", by="*", timeout_s=3600)
+    return total
+
+
+@step(retries=0)
+def investigate(session: Session, ending: str) -> None:
+    session.emit("notes", mark("draft_text"))
+    session.emit("notes", {"verdict": mark("draft_data")})
+    while "go" not in session:
+        time.sleep(0.02)
+    if ending == "failed":
+        raise ValueError("no verdict")
+
+
+@workflow
+def claim(session: Session, ending: str) -> None:
+    investigate(session, ending)
+    if ending == "waiting":
+        session.ask("go on?", by="*", timeout_s=3600)

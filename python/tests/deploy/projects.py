@@ -123,8 +123,8 @@ class Deployer:
         shutil.rmtree(project)
         return process
 
-    def deploy(self, files: dict[str, str | bytes]) -> str:
-        return str(succeeds(self.begin(files))["release"])
+    def deploy(self, files: dict[str, str | bytes], *options: str) -> str:
+        return str(succeeds(self.begin(files, *options))["release"])
 
     def states(self) -> list[tuple[str, str]]:
         return [(each["release"], each["state"]) for each in self.ask("release", "ls")]

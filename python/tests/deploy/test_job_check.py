@@ -58,7 +58,7 @@ def test_only_newly_broken_jobs_stop_a_deploy(deployer: Deployer, client: Client
     assert "--force" in printed
     assert f"app runs release {first}" in printed
     assert deployer.ask("release", "ls")[0]["reason"].startswith("stopped, because the release would break")
-    unprotected = deployer.begin(renamed, "--set", "protect_jobs=false")
+    unprotected = deployer.start("deploy", str(deployer.write(renamed)), "--set", "protect_jobs=false")
     assert ("pass --force" in unprotected.communicate()[1], unprotected.returncode) == (True, 2)
 
     forced = succeeds(deployer.begin(renamed, "--strict", "--force", "--set", "protect_jobs=true"))
@@ -200,10 +200,8 @@ def NAME(session: Session, card: str = "", page: int = 0):
     client.erase_subject("bob")
     session.submit("retyped", card=SECRET, pool="another")
 
-    result = succeeds(deployer.begin(project(after)))
+    result = succeeds(deployer.begin(project(after), "--force"))
     assert effects(result) == {name: (effect, 1) for name, (*_, effect) in cases.items() if effect}
-    assert "the tool required" in str(result["warnings"])
-    assert "restarted" not in str(result["warnings"])
     assert str(result).count("argument card doesn't fit") == 2
     assert SECRET not in str(result)
     assert not (deployer.folder / "holds/effects").exists()
@@ -272,7 +270,7 @@ TRACING.add_span_processor(export.SimpleSpanProcessor(export.ConsoleSpanExporter
 def notify(): os._exit(1)
 """
         code += "".join(flow.format(name, line) for name, (line, _) in lines.items())
-        result = succeeds(deployer.begin(project(code), "--strict"))
+        result = succeeds(deployer.begin(project(code), "--strict", "--force"))
         with pytest.raises(BlockingIOError):
             server.recv(1, socket.MSG_DONTWAIT)
     assert effects(result) == {name: ("not_checked", 1) for name, (_, cause) in lines.items() if cause}
@@ -303,7 +301,7 @@ def stuck():
     stuck = session.submit("stuck")
     wait_until(lambda: "paid" in session and is_blocked(stuck))
     printed = fails(deployer.begin(project("import missing")))
-    result = succeeds(deployer.begin(project(code.replace("charge", "bill"))))
+    result = succeeds(deployer.begin(project(code.replace("charge", "bill")), "--force"))
     hold.unlink()
     assert printed.count("could not be checked") == 1
     assert effects(result) == {"slow": ("repeat", 1), "stuck": ("not_checked", 1)}

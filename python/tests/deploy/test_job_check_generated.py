@@ -145,7 +145,7 @@ def test_the_verdict_equals_the_outcome(tmp_path: Path) -> None:
         # Node 1 both leads and checks when it dies.
         deployer.ask("cluster", "transfer", "1")
         deployer.hold(1)
-        deploy = deployer.begin(project(after))
+        deploy = deployer.begin(project(after), "--force")
         read_until(deploy, "node 1: checking")
         cluster.kill(1)
         findings = succeeds(deploy)["job_findings"]

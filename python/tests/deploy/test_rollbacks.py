@@ -43,22 +43,6 @@ def test_a_rollback_passes_old_jobs_and_spares_other_projects(deployer: Deployer
         cluster.kill(1)
 
 
-def test_a_deploy_warns_about_jobs_that_no_longer_fit(deployer: Deployer) -> None:
-    def warnings_after(old: str, new: str) -> str:
-        process = deployer.begin(files | {"app.py": str(files["app.py"]).replace(old, new)})
-        _, printed = process.communicate(timeout=WAIT_S)
-        assert process.returncode == 0, printed
-        return printed
-
-    files = version("v1")
-    with running(deployer, 1) as cluster, cluster.connect() as client:
-        deployer.deploy(files)
-        job = client.create_session("s").submit("plain", name="x", delay_s=3600)
-        assert "will fail" not in warnings_after("seconds", "pause_s"), "the job does not pass it"
-        expected = f"the tool plain has no parameter name, so unfinished jobs such as {job.id} will fail"
-        assert expected in warnings_after("name", "key")
-
-
 def test_a_deployer_sees_causes_but_cannot_manage_users(deployer: Deployer, tmp_path: Path) -> None:
     key = str(tmp_path / "node.key")
     snakepit("cluster", "keygen", key)

@@ -48,14 +48,14 @@ def test_only_repeatable_code_gets_retries(site: Site, start: Start, new_node: i
 def test_after_a_restart_old_code_leaves_jobs_to_new_code_that_is_still_reconnecting(site: Site) -> None:
     site.add_fleet()
     new = update(site, site.start, old=(1,), new=1)
-    site.client.pause_jobs()
+    site.command("job", "pause")
     job = site.client.submit("paced", lang="de")
     new.signal(signal.SIGSTOP)
     for node in (1, 2, 3):
         site.cluster.kill(node)
     for node in (1, 2, 3):
         site.cluster.start(node)
-    site.client.resume_jobs()
+    site.command("job", "resume")
     wait_until(lambda: job.status().has_ended or "may be reconnecting" in job.status().reason)
     new.signal(signal.SIGCONT)
     assert job.result(WAIT_S) == new.pid

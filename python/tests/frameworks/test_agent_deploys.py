@@ -45,6 +45,6 @@ def test_an_agent_is_replayed(tmp_path: Path) -> None:
     with running(deployer, 1) as cluster, cluster.connect() as client:
         deployer.deploy(project(AGENT))
         wait_until_suspended([client.submit("kept"), client.submit("edited")])
-        result = succeeds(deployer.begin(project(AGENT.replace('await agent.run("bye")', ""))))
+        result = succeeds(deployer.begin(project(AGENT.replace('await agent.run("bye")', "")), "--force"))
     assert effects(result) == {"edited": ("block", 1)}, result
     assert (tmp_path / "holds/effects").read_text().split() == ["look_up"] * 2

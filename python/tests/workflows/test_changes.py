@@ -249,7 +249,7 @@ def test_a_failed_step_keeps_its_key_if_it_is_rerun_with_a_new_field(shop):
 
     job = shop.deploy(lambda _: pay(Order(id=1))).submit()
     shop.deploy(lambda _: pay(GiftOrder(id=1)))
-    job.retry(from_step=1)
+    job.retry(from_step=1, force=True)
     shop.finish()
     assert (job.status().state, done) == ("succeeded", [done[0]] * 2)
 
@@ -297,7 +297,7 @@ def test_a_cut_drops_the_answer_with_its_entry(shop, start):
 
     job = shop.deploy(lambda _: run(changed("it"))).submit()
     shop.deploy(lambda _: run(False))
-    job.retry(from_step=1)
+    job.retry(from_step=1, force=True)
     start.client.run_jobs()
     shop.deploy(lambda _: run(changed("it"))).finish()
     assert job.status().state == "succeeded"

@@ -79,7 +79,7 @@ def shop(tmp_path):
 def test_a_deploy_blocks_a_job_and_a_rollback_resumes_it(shop, old, new, reason):
     shop.deployer.deploy(old)
     job = shop.order()
-    shop.deployer.deploy(new)
+    shop.deployer.deploy(new, "--force")
     shop.session["go"] = 7
     with pytest.raises(Refused, match=reason):
         job.result()

@@ -59,13 +59,6 @@ impl Parameters {
         })
     }
 
-    /// Whether these parameters accept every call that `earlier` accepts.
-    pub(crate) fn is_compatible_with(&self, earlier: &Self) -> bool {
-        self.names.is_superset(&earlier.names)
-            && self.required.iter().all(|it| earlier.required.contains(it))
-            && (earlier.needs_session || !self.needs_session)
-    }
-
     /// Returns what is wrong with the arguments, and a hint. Neither quotes argument values.
     pub(crate) fn find_mismatch(
         &self,

@@ -140,7 +140,7 @@ fn describe_cut(event: &Event, cut: &JobEntryRecorded) -> JobStep {
     }
 }
 
-fn preview(encoded: &[u8]) -> String {
+pub(super) fn preview(encoded: &[u8]) -> String {
     let value = StepResult::decode(encoded).unwrap_or_default().value;
     preview_value(&value.unwrap_or_default())
 }

@@ -1,12 +1,11 @@
 //! Runs the releases of deployed pools.
 //!
 //! The log holds each pool's current release and its candidate. Every node prepares both independently (`installer`),
-//! checks the candidate against unfinished jobs (`open_jobs`, `shared_check`), and reports its progress on request. The
+//! checks the candidate against unfinished jobs (`shared_check`), and reports its progress on request. The
 //! leader completes a rollout when all nodes are ready, and aborts it when one fails (`rollouts`). A rollout therefore
 //! survives the loss of its client and changes of leader.
 
 mod installer;
-mod open_jobs;
 mod rollouts;
 mod shared_check;
 

@@ -101,7 +101,7 @@ class Draft:
         # Whether this process has sent the commit, so that its jobs may exist.
         self.is_sent = False
         self.observer: Observer | None = None
-        # Created when a mutable value is handed out.
+        # Created when a list or a map is handed out.
         self._copies: _lost_changes.Copies | None = None
 
     @property
@@ -205,7 +205,8 @@ class Draft:
         return value
 
     def _watch(self, name: str, copy: Any, variable: pb.Variable | None, written: Written) -> None:
-        if _lost_changes.is_mutable(copy):
+        # Arrays are read-only.
+        if type(copy) in (list, dict):
             self._copies = self._copies or _lost_changes.Copies(self._scope.codec)
             self._copies.watch(name, copy, partial(self._current, name, variable, written), _place())
 

@@ -21,11 +21,6 @@ class _Copy(NamedTuple):
     place: str
 
 
-def is_mutable(value: object) -> bool:
-    """Whether a program can change a variable's value in place."""
-    return type(value) in (list, dict) or hasattr(type(value), "__array_interface__")
-
-
 class Copies:
     """The copies that one attempt of a transaction has handed out."""
 
@@ -63,9 +58,9 @@ class Copies:
         original = copy.original()
         # The program may have added objects that can't be compared or encoded.
         with contextlib.suppress(Exception):
-            if (copy.value == original) is True:
+            if copy.value == original:
                 return False
         with contextlib.suppress(Exception):
-            # NaN and arrays are equal only in their encoded form.
+            # NaN, and a tuple that was stored as a list, are equal only in their encoded form.
             return self._codec.encode(copy.value) != self._codec.encode(original)
         return True

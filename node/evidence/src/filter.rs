@@ -208,7 +208,7 @@ mod tests {
                 worker: "w".into(),
                 node: 2,
                 code: "0123456789ab".into(),
-                tool_version: String::new(),
+                ..Cause::default()
             },
             answer: None,
             payload,

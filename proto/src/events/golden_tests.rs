@@ -160,7 +160,7 @@ fn set_member(message: &str, bytes: &[u8]) -> String {
 fn full_events_have_all_fields() {
     for (name, event) in full::log() {
         // They were recorded before they got more fields. `ClusterRestored-rewritten`, `ListChanged-dropped`,
-        // `JobStarted-second`, `JobPostponed-variable`, `OutageEnded-capped` and `JobEntryRecorded-excluding` have them.
+        // `JobStarted-second`, `JobPostponed-variable`, `OutageEnded-downtime` and `JobEntryRecorded-excluding` have them.
         let older = [
             "ClusterRestored",
             "ClusterRestored-ranked",
@@ -170,6 +170,7 @@ fn full_events_have_all_fields() {
             "JobPostponed",
             "JobEntryRecorded",
             "OutageEnded",
+            "OutageEnded-capped",
         ];
         if older.contains(&name.as_str()) {
             continue;
@@ -183,6 +184,7 @@ fn full_events_have_all_fields() {
         let is_code = |field: &str| field.ends_with(".code") || field.ends_with(".tool_version");
         missing.retain(|field| name.ends_with("-code") || !is_code(field));
         missing.retain(|field| name.ends_with("-journal") || field != "job_submitted.journal");
+        missing.retain(|field| name.ends_with("-downtime") || field != "cause.keeps_answers");
         assert_eq!(missing, Vec::<String>::new(), "{name}");
     }
 }

@@ -507,6 +507,12 @@ KINDS = [
         '{"grace_max_ms":1000}',
         {"session_id": "", "revision": 0},
     ),
+    Sample(
+        "OutageEnded",
+        {"outage_ended": pb.OutageEnded(downtime_ms=1000)},
+        '{"downtime_ms":1000}',
+        {"session_id": "", "revision": 0},
+    ),
     Sample("SessionExtended", {"session_extended": pb.SessionExtended(deadline_ms=7)}, '{"deadline_ms":7}'),
     Sample(
         "ProgramExtended",

@@ -58,6 +58,8 @@ pub struct Cause {
     pub code: String,
     /// The version that the worker declares for the tool.
     pub tool_version: String,
+    /// Whether stored answers last for a day. Only set where their epoch might otherwise end after ten minutes.
+    pub keeps_answers: bool,
 }
 
 include!(concat!(env!("OUT_DIR"), "/payload_names.rs"));

@@ -24,8 +24,10 @@ pub trait Lifetime {
 
     /// The deadline, milliseconds since 1970. At this moment, the row no longer exists.
     fn deadline_ms(&self, outages: &OutagesRow) -> u64 {
-        self.last_use().map_or(u64::MAX, |(_, ttl_ms)| {
-            self.own_deadline_ms().max(outages.grace_end_ms(ttl_ms))
+        self.last_use().map_or(u64::MAX, |(used_ms, ttl_ms)| {
+            let downtime_ms = outages.downtime_since_ms(used_ms);
+            let deadline_ms = self.own_deadline_ms().saturating_add(downtime_ms);
+            deadline_ms.max(outages.grace_end_ms(ttl_ms))
         })
     }
 

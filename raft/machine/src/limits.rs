@@ -177,8 +177,8 @@ limits! {
     list_items_max = 1_000_000;
     /// Maximum number of open jobs in one session.
     jobs_per_session_max = 1_000_000;
-    /// Maximum time for which an outage keeps sessions and global programs alive after its end, in milliseconds. With 0,
-    /// they get their whole time to live.
+    /// For entries of versions 15 to 17: the maximum time for which an outage keeps sessions and global programs alive
+    /// after its end, in milliseconds. With 0, they get their whole time to live.
     outage_grace_max_ms = 0;
 }
 

@@ -101,6 +101,10 @@ pub trait RowsExt: Rows {
             None => Ok(OutagesRow::default()),
             Some(Row::OutageEnd(end_ms)) => Ok(OutagesRow::uncapped(end_ms)),
             Some(Row::Outages(outages)) => Ok(outages),
+            Some(Row::Downtimes(mut outages, downtimes)) => {
+                outages.downtimes = downtimes;
+                Ok(outages)
+            }
             Some(_) => Err(wrong_type(&RowKey::OutageEnd)),
         }
     }
@@ -245,6 +249,11 @@ pub trait RowsExt: Rows {
     /// All users, by name.
     fn users(&self) -> Result<Arc<BTreeMap<String, UserRow>>, RowsError> {
         Ok(read!(self, Users, RowKey::Users).unwrap_or_default())
+    }
+
+    /// See [`Row::TokenLifetimes`].
+    fn token_lifetimes(&self) -> Result<BTreeMap<String, u64>, RowsError> {
+        Ok(read!(self, TokenLifetimes, RowKey::TokenLifetimes).unwrap_or_default())
     }
 
     /// The nodes that the cluster shall have; `None` before the first [`ChangeNodes`](crate::ChangeNodes).

@@ -1,13 +1,13 @@
 //! Decides one command and applies its events.
 
 use crate::commands::{Context, DecideError, check_fence, check_length, check_wakes};
-use crate::evolve::{ended_session, evolve};
+use crate::evolve::{ended_session, evolve, may_end_short_epoch};
 use crate::row::outliving_request;
 use crate::rows::RowsExt;
 use crate::version::Version;
 use crate::{
-    Answer, Body, Cause, Command, Event, ID_BYTES_MAX, Kept, Outcome, Payload, Rejection, Rows,
-    RowsError, RowsMut, SessionRow, Stamp, WorkerLabel, incomplete,
+    Answer, Body, Cause, Command, Event, ID_BYTES_MAX, Kept, Origin, Outcome, Payload, Rejection,
+    Rows, RowsError, RowsMut, SessionRow, Stamp, WorkerLabel, incomplete,
 };
 
 /// Position of a command in the Raft log.
@@ -57,11 +57,34 @@ pub fn step(
     stamp: Stamp<'_>,
     command: &Command,
 ) -> Result<StepResult, RowsError> {
-    let head = rows.head()?;
-    let mut time_ms = stamp.time_ms.max(head.time_ms);
-    if let Body::EndOutage(end) = &command.body {
-        time_ms = time_ms.max(end.time_ms);
+    let mut result = step_in_session(rows, point, stamp, command)?;
+    if let Body::CancelWithChildren(body) = &command.body
+        && result.outcome.is_ok()
+        && !result.is_stored
+    {
+        // The request id belongs to the cancel, whose caller may be one of the cancelled attempts.
+        let origin = Origin {
+            principal: command.origin.principal.clone(),
+            node: command.origin.node,
+            ..Origin::default()
+        };
+        for stop in body.stops(rows)? {
+            let (origin, body) = (origin.clone(), Body::StopJobs(stop));
+            let stopped = step_in_session(rows, point, stamp, &Command { origin, body })?;
+            result.events.extend(stopped.events);
+        }
     }
+    Ok(result)
+}
+
+fn step_in_session(
+    rows: &mut dyn RowsMut,
+    point: LogPoint,
+    stamp: Stamp<'_>,
+    command: &Command,
+) -> Result<StepResult, RowsError> {
+    let head = rows.head()?;
+    let time_ms = stamp.time_ms.max(head.time_ms);
     let context = Context {
         time_ms,
         position: head.position + 1,
@@ -93,6 +116,7 @@ pub fn step(
         }
         _ => Ok(()),
     };
+    let session_answers = session.as_ref().map(|session| session.answers);
     // Without this reference, `evolve` can change the session in place.
     drop(session);
     if let Some(answer) = stored_answer {
@@ -119,6 +143,10 @@ pub fn step(
         Err(DecideError::Rows(error)) => return Err(error),
     };
 
+    let time_ms = match &command.body {
+        Body::EndOutage(end) => time_ms.max(end.time_ms),
+        _ => time_ms,
+    };
     let last = decision.events.len().saturating_sub(1);
     let label = WorkerLabel::parse(&command.origin.worker);
     let mut revision = revision_before;
@@ -128,7 +156,7 @@ pub fn step(
             revision = 0;
         }
         revision += 1;
-        let event = Event {
+        let mut event = Event {
             position: context.position + number as u64,
             session_id: session_id.to_owned(),
             revision,
@@ -144,11 +172,14 @@ pub fn step(
                 node: command.origin.node,
                 code: label.code.to_owned(),
                 tool_version: label.tool_version.to_owned(),
+                keeps_answers: false,
             },
             answer: (number == last && !command.origin.request_id.is_empty())
                 .then(|| decision.answer.without_messages()),
             payload,
         };
+        event.cause.keeps_answers = context.version.keeps_answers_for_a_day()
+            && may_end_short_epoch(&event, head.answers, session_answers);
         evolve(rows, &event)?;
         events.push(event);
     }

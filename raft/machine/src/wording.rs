@@ -215,16 +215,9 @@ impl MissingObject {
     }
 }
 
-/// The end of a hint about too many sessions or global programs, of which outages have extended this many. Empty for 0.
-pub fn outage_hint(extended: u64) -> String {
-    if extended == 0 {
-        return String::new();
-    }
-    format!(
-        "; an outage or a restore has kept {extended} from expiring: \
-         set limits.outage_grace_max_ms to shorten this delay after future outages"
-    )
-}
+/// The hint for a cluster that is near or at its limit of sessions.
+pub const FEWER_SESSIONS: &str = "delete sessions with `snakepit session rm --matching PATTERN --idle TIME`, let them \
+     expire with `snakepit session set-ttl --matching PATTERN --ttl TIME`, create them with a TTL";
 
 /// The prefix of an archive's problem if only its bases fail. The status has only this text.
 pub const NO_BASE: &str = "no base can be made, so restores and audits replay more events";

@@ -100,7 +100,7 @@ impl Founding {
     }
 
     /// The entry with the first commands. It has the time of the restored moment: when the node starts, the cluster
-    /// notices the outage since then, and sessions get their whole time to live again.
+    /// notices the outage since then, and extends the deadlines of sessions by that time.
     fn proposal(self, time_ms: u64) -> EntryPayload {
         let command = |body| Command::from_node(self.id, body);
         EntryPayload::Proposal(Proposal {

@@ -20,6 +20,9 @@ pub(crate) fn change(payload: &Payload, chars_max: usize) -> String {
             parts.extend(metadata.map(|(key, value)| format!("{key}={value}")));
             parts.join(" ")
         }
+        Payload::OutageEnded(body) if body.downtime_ms > 0 => {
+            format!("down for {}", human_ms(body.downtime_ms))
+        }
         Payload::OutageEnded(body) if body.grace_max_ms > 0 => {
             format!("grace up to {}", human_ms(body.grace_max_ms))
         }

@@ -237,6 +237,7 @@ pub(super) fn log() -> Vec<(String, Event)> {
     }
     add_extensions(&mut log);
     add_removal(&mut log);
+    add_downtime(&mut log);
     log.events
 }
 
@@ -265,9 +266,23 @@ fn add_removal(log: &mut Log) {
     log.add("", "rewritten", restored, None);
 }
 
+fn add_downtime(log: &mut Log) {
+    let outage = stored::OutageEnded {
+        grace_max_ms: 86_400_000,
+        downtime_ms: 60_000,
+    };
+    log.add("", "downtime", Payload::OutageEnded(outage), None);
+    if let Some((_, event)) = log.events.last_mut() {
+        event.cause.keeps_answers = true;
+    }
+}
+
 fn add_extensions(log: &mut Log) {
     let (grace_max_ms, deadline_ms) = (86_400_000, 1_900_000_000_000);
-    let outage = stored::OutageEnded { grace_max_ms };
+    let outage = stored::OutageEnded {
+        grace_max_ms,
+        downtime_ms: 0,
+    };
     log.add("", "capped", Payload::OutageEnded(outage), None);
     let session = stored::SessionExtended { deadline_ms };
     log.add("u", "", Payload::SessionExtended(session), None);
@@ -440,6 +455,7 @@ fn add_user_events(log: &mut Log) {
             hash: (0..32).collect(),
             expires_ms: 1_700_000_060_000,
         }],
+        lifetime_ms: 0,
     });
     let answer = Answer::UserPut {
         expires_ms: 1_700_000_060_000,

@@ -210,14 +210,16 @@ _CAUSES: Final = (
 
 # Fields that events have got since their first release. They appear only if they differ from their defaults.
 _ADDED: Final = {
+    "UserPut": ("lifetime_ms",),
     "ClusterRestored": ("line", "rank", "incarnation", "is_copy", "removals"),
     "ListChanged": ("dropped",),
     "CallEnded": ("code", "tool_version"),
     "JobSubmitted": ("journal",),
-    "JobStarted": ("paced_until_us",),
+    "JobStarted": ("paced_until_us", "safe_defaults"),
     "JobPostponed": ("variable", "by"),
-    "JobEntryRecorded": ("exclude_submitter",),
-    "OutageEnded": ("grace_max_ms",),
+    "JobStepStored": ("variable", "by", "event"),
+    "JobEntryRecorded": ("exclude_submitter", "consumes_signal"),
+    "OutageEnded": ("grace_max_ms", "downtime_ms"),
 }
 
 

@@ -1,8 +1,8 @@
 //! Combines commands into log entries. There is no timer: commands that arrive while earlier entries are in flight go
 //! into the next entry. The leader proposes entries, and any other node forwards the commands to the leader.
 //!
-//! After an outage, the leader first writes [`EndOutage`]: the time jumps forward, and sessions and global programs get
-//! a grace period. Other commands wait for this, so that they get the true time.
+//! After an outage, the leader first writes [`EndOutage`]: the time jumps forward, and with it the deadlines of sessions
+//! and global programs. Other commands wait for this, so that they get the true time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::types::{EncodedProposal, TypeConfig};
 
 /// Upper estimate of the size of a message to another node without its entries.
 const MESSAGE_OVERHEAD_BYTES: usize = 256 << 10;
-/// A shorter outage is only written to the log if it endangers a deadline, because that renews every TTL in the cluster.
+/// A shorter outage is only written to the log if it endangers a deadline, because that moves every deadline in the cluster.
 const SHORT_OUTAGE_MS: u64 = 10_000;
 
 /// The batches of one log entry, and the result of proposing them.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Context, DecideError};
 use crate::access::{self, Action, Actor};
-use crate::wording::outage_hint;
+use crate::wording::FEWER_SESSIONS;
 use crate::{
     EVENT_BYTES, ID_BYTES_MAX, Limits, Origin, Reason, Rejection, RejectionKind, Rows, RowsExt,
     SessionRow, Value, VariableRow,
@@ -192,16 +192,11 @@ pub(crate) fn check_constraints_size(document: &str, limits: &Limits) -> Result<
 }
 
 /// Check that the cluster may have one more session.
-pub(super) fn check_sessions(
-    rows: &dyn Rows,
-    sessions: u64,
-    limits: &Limits,
-) -> Result<(), DecideError> {
+pub(super) fn check_sessions(sessions: u64, limits: &Limits) -> Result<(), DecideError> {
     if sessions >= limits.sessions_max {
         return Err(Rejection::exhausted(format!(
-            "there are {sessions} sessions, the limit sessions_max is {}; hint: delete sessions, shorten their ttl, or raise the limit{}",
-            limits.sessions_max,
-            outage_hint(rows.outages()?.extended_sessions)
+            "there are {sessions} sessions, the limit sessions_max is {}; hint: {FEWER_SESSIONS}, or raise the limit",
+            limits.sessions_max
         ))
         .because(Reason::Overloaded)
         .with_limit("sessions_max")

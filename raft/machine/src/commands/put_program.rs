@@ -8,7 +8,6 @@ use super::checks::{
 };
 use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::wording::outage_hint;
 use crate::{Answer, Lifetime as _, Payload, Reason, Rejection, Rows, RowsExt, Value, stored};
 
 /// Store a program in a session, or a global one.
@@ -82,12 +81,8 @@ impl CommandBody for PutProgram {
         let version = program.as_ref().map_or(0, |program| program.version);
         check_version_of("program", &self.program_id, version, self.expected_version)?;
         if program.is_none() && count >= limit {
-            let outage = match global {
-                true => outage_hint(rows.outages()?.extended_programs),
-                false => String::new(),
-            };
             return Err(Rejection::exhausted(format!(
-                "there are {count} programs, the limit {limit_name} is {limit}; hint: delete programs or raise the limit{outage}"
+                "there are {count} programs, the limit {limit_name} is {limit}; hint: delete programs or raise the limit"
             ))
             .because(if global { Reason::Overloaded } else { Reason::Full })
             .with_limit(limit_name)

@@ -139,7 +139,7 @@ fn decide_one(
     }
     updated_names.insert(variable.name.clone());
     let value = match &update.value {
-        Ok(value) if variable.type_name == types::ANY => {
+        Ok(value) if variable.type_name == types::ANY && !context.version.stores_any_exactly() => {
             Cow::Owned(Ok(types::like(&variable.value, value.clone())))
         }
         value => Cow::Borrowed(value),

@@ -1,7 +1,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, Payload, Rows, RowsExt, stored};
+use crate::{Answer, Payload, Rows, RowsExt, SessionRow, stored};
 
 /// Extend the life of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,10 +15,15 @@ impl CommandBody for TouchSession {
     const ALLOWED_WHEN_FULL: bool = true;
 
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
+        let wants_touch = |session: &SessionRow| {
+            session.wants_touch(context.time_ms)
+                || (context.version.records_uses_daily()
+                    && session.wants_daily_touch(context.time_ms))
+        };
         match rows.session(&self.session_id)? {
             Some(session) if rows.is_alive(&*session, context.time_ms)? => Ok(Decision {
                 answer: Answer::SessionTouched { valid: true },
-                events: if session.wants_touch(context.time_ms) {
+                events: if wants_touch(&session) {
                     vec![Payload::SessionTouched(stored::SessionTouched {})]
                 } else {
                     Vec::new()

@@ -1,11 +1,18 @@
 //! Outages, and the deadlines that they extend. See [`crate::lifetime`].
 
 use super::Fold;
-use crate::{Lifetime, OutagesRow, Row, RowKey, RowsError, RowsExt as _};
+use crate::{Downtime, Lifetime, OutagesRow, Row, RowKey, RowsError, RowsExt as _, stored};
 
-pub(super) fn ended(fold: &mut Fold<'_>, grace_max_ms: u64) -> Result<(), RowsError> {
+pub(super) fn ended(fold: &mut Fold<'_>, body: &stored::OutageEnded) -> Result<(), RowsError> {
     let mut outages = fold.rows.outages()?;
-    outages.add(fold.event.time_ms, grace_max_ms);
+    let end_ms = fold.event.time_ms;
+    match body.downtime_ms {
+        0 => outages.add(end_ms, body.grace_max_ms),
+        duration_ms => outages.add_downtime(Downtime {
+            end_ms,
+            duration_ms,
+        }),
+    }
     put(fold, outages);
     Ok(())
 }
@@ -50,11 +57,15 @@ fn count_extensions(
 }
 
 /// Use the older kind of row whenever it suffices, because stored events must always give the same bytes.
-fn put(fold: &mut Fold<'_>, outages: OutagesRow) {
+fn put(fold: &mut Fold<'_>, mut outages: OutagesRow) {
     let end_ms = outages.uncapped_end_ms;
-    let row = match outages == OutagesRow::uncapped(end_ms) {
-        true => Row::OutageEnd(end_ms),
-        false => Row::Outages(outages),
+    let downtimes = std::mem::take(&mut outages.downtimes);
+    let row = if !downtimes.is_empty() {
+        Row::Downtimes(outages, downtimes)
+    } else if outages == OutagesRow::uncapped(end_ms) {
+        Row::OutageEnd(end_ms)
+    } else {
+        Row::Outages(outages)
     };
     fold.rows.put(RowKey::OutageEnd, row);
 }

@@ -14,7 +14,10 @@ use crate::{Answer, Event, Kept, Payload, RowKey, RowPrefix, RowsError, RowsMut}
 /// Minimum number of requests whose answers a session stores.
 pub const REQUESTS_KEPT_MIN: u64 = 1_024;
 /// Minimum time for which an answer is stored, in milliseconds.
-pub const REQUESTS_KEPT_MS: u64 = 600_000;
+pub const REQUESTS_KEPT_MS: u64 = 24 * 3_600_000;
+/// The age at which an event without [`Cause::keeps_answers`](crate::Cause) ends an epoch, in milliseconds. No event from
+/// before version 18 has that field.
+pub const SHORT_EPOCH_MS: u64 = 600_000;
 /// Maximum number of requests whose answers a session stores. Beyond it, the oldest are deleted.
 pub const REQUESTS_KEPT_MAX: u64 = 1_000_000;
 
@@ -32,12 +35,12 @@ pub(super) fn keep(fold: &mut Fold<'_>) -> Result<(), RowsError> {
     // The last event of an import can have any payload, so the answer is checked too.
     if outlives_session(event) {
         let request_id = outliving_request(&event.session_id, request_id);
-        let epoch = count_answer(fold.rows, "", &mut fold.head.answers, event.time_ms);
+        let epoch = count_answer(fold.rows, "", &mut fold.head.answers, event);
         fold.rows.keep("", epoch, &request_id, answer);
         return Ok(());
     }
     let mut epochs = fold.session()?.answers;
-    let epoch = count_answer(fold.rows, &event.session_id, &mut epochs, event.time_ms);
+    let epoch = count_answer(fold.rows, &event.session_id, &mut epochs, event);
     fold.session()?.answers = epochs;
     fold.rows.keep(&event.session_id, epoch, request_id, answer);
     Ok(())
@@ -67,7 +70,7 @@ pub(super) fn session_ended(fold: &mut Fold<'_>) -> Result<(), RowsError> {
     let key = RowKey::Request(String::new(), fold.head.answers.epoch, mark.clone());
     // Sessions with the same id may end several times.
     if fold.rows.get(&key)?.is_none() {
-        let epoch = count_answer(fold.rows, "", &mut fold.head.answers, event.time_ms);
+        let epoch = count_answer(fold.rows, "", &mut fold.head.answers, event);
         fold.rows
             .keep("", epoch, &mark, &Answer::Done { existed: true });
     }
@@ -91,9 +94,27 @@ fn outlives_session(event: &Event) -> bool {
         )
 }
 
+/// Whether a new event needs [`Cause::keeps_answers`](crate::Cause), given the epochs before its command.
+pub(crate) fn may_end_short_epoch(event: &Event, cluster: Kept, session: Option<Kept>) -> bool {
+    let epochs = match outlives_session(event) {
+        true => Some(cluster),
+        false => session.filter(|_| event.answer.is_some()),
+    };
+    // A command that ends a session stores a mark before its answer.
+    epochs.is_some_and(|epochs| {
+        epochs.count + 1 >= REQUESTS_KEPT_MIN
+            && event.time_ms.saturating_sub(epochs.began_ms) > SHORT_EPOCH_MS
+    })
+}
+
 /// Count one more answer and return its epoch.
-fn count_answer(rows: &mut dyn RowsMut, session_id: &str, epochs: &mut Kept, now_ms: u64) -> u64 {
-    let is_old = now_ms.saturating_sub(epochs.began_ms) > REQUESTS_KEPT_MS;
+fn count_answer(rows: &mut dyn RowsMut, session_id: &str, epochs: &mut Kept, event: &Event) -> u64 {
+    let now_ms = event.time_ms;
+    let kept_ms = match event.cause.keeps_answers {
+        true => REQUESTS_KEPT_MS,
+        false => SHORT_EPOCH_MS,
+    };
+    let is_old = now_ms.saturating_sub(epochs.began_ms) > kept_ms;
     if (is_old && epochs.count >= REQUESTS_KEPT_MIN) || epochs.count >= REQUESTS_KEPT_MAX / 2 {
         if let Some(expired) = epochs.epoch.checked_sub(1) {
             rows.clear(RowPrefix::RequestEpoch(session_id.to_owned(), expired));

@@ -38,6 +38,12 @@ pub(super) fn created(fold: &mut Fold<'_>, body: &stored::SessionCreated) -> Res
     Ok(())
 }
 
+/// A read or a heartbeat has used the session. The command has already decided that this use is worth recording.
+pub(super) fn touched(fold: &mut Fold<'_>) -> Result<(), RowsError> {
+    let ttl_ms = fold.session()?.ttl_ms;
+    ttl_set(fold, ttl_ms)
+}
+
 /// The session gets another time to live, which begins now.
 pub(super) fn ttl_set(fold: &mut Fold<'_>, ttl_ms: u64) -> Result<(), RowsError> {
     fold.session()?.revision = fold.event.revision;

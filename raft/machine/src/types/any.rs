@@ -1,7 +1,4 @@
 //! `any`: every value, stored unchanged. It has no constraints.
-//!
-//! A write that does not choose the type keeps that of the current value, if possible: after 0.0, a 5 becomes 5.0. So a
-//! variable that is free behaves like one whose type was inferred from its first value, but refuses nothing.
 
 use super::{ANY, Constraints, VariableType, number, plain, text};
 use crate::Value;
@@ -28,8 +25,8 @@ impl VariableType for Any {
     }
 }
 
-/// A new value of a free variable, in the type of the current value if that type accepts it. The state machine calls
-/// this when it applies a command, so the result must not depend on the release.
+/// A new value of a free variable, in the type of the current value if that type accepts it. Raft entries with
+/// `SetVariables` from before version 18 are decided with this conversion, so it must never change.
 pub fn like(current: &Value, value: Value) -> Value {
     let kind: &dyn VariableType = match current {
         Value::Float(_) => &number::Float,

@@ -428,7 +428,7 @@ fn commits_are_limited() {
 }
 
 #[test]
-fn new_variables_are_free_and_commits_keep_the_exact_value() {
+fn new_variables_are_free_and_keep_the_exact_value() {
     let mut machine = machine();
     let commit_value = |machine: &mut Machine, value: Value| {
         let body = Body::Commit(commit(vec![set_to("new", value.clone())]));
@@ -438,12 +438,23 @@ fn new_variables_are_free_and_commits_keep_the_exact_value() {
     for value in [text("a"), Value::Boolean(true), Value::Null, int(1)] {
         commit_value(&mut machine, value);
     }
-    // Other writes keep the type of the current value, if possible.
     let set_value = |machine: &mut Machine, value: Value| {
         let body = set("s", true, vec![update("new", value)]);
         machine.run(T0, body).outcome.unwrap();
         machine.variable("s", "new").value
     };
+    let exact = [
+        text("a"),
+        Value::Boolean(false),
+        int(1),
+        Value::Float(0.0),
+        int(1),
+    ];
+    for value in exact {
+        assert_eq!(set_value(&mut machine, value.clone()), value);
+    }
+    // Earlier entries keep the type of the current value, if possible.
+    machine.version = Some(17);
     assert_eq!(set_value(&mut machine, Value::Float(2.0)), int(2));
     assert_eq!(
         set_value(&mut machine, Value::Float(2.5)),
@@ -451,7 +462,7 @@ fn new_variables_are_free_and_commits_keep_the_exact_value() {
     );
     assert_eq!(set_value(&mut machine, int(3)), Value::Float(3.0));
     let row = machine.variable("s", "new");
-    assert_eq!((&*row.type_name, row.version), ("any", 7));
+    assert_eq!((&*row.type_name, row.version), ("any", 12));
     machine.check_replay();
 }
 

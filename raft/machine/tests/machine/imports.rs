@@ -189,7 +189,10 @@ fn an_import_needs_a_new_or_expired_session() {
     let other = Body::ImportSession(import("t", vec![], vec![]));
     machine.run(end, other).assert_rejected(
         RejectionKind::Exhausted,
-        "there are 1 sessions, the limit sessions_max is 1; hint: delete sessions, shorten their ttl, or raise the limit",
+        &format!(
+            "there are 1 sessions, the limit sessions_max is 1; hint: {}, or raise the limit",
+            snakepit_machine::wording::FEWER_SESSIONS
+        ),
     );
     machine.check_replay();
 }

@@ -1,4 +1,4 @@
-//! After an outage of all nodes, sessions and global programs get a grace period. See also `laws/expiry.rs`.
+//! After an outage of all nodes, the deadlines of sessions and global programs move. See also `laws/expiry.rs`.
 
 use snakepit_machine::{
     Answer, Body, EndOutage, Payload, RejectionKind, Row, RowKey, Rows as _, RowsExt as _, stored,
@@ -15,26 +15,28 @@ fn end_outage(time_ms: u64) -> Body {
     Body::EndOutage(EndOutage { time_ms })
 }
 
-/// Session "s" and global program "p" were created at [`T0`], and an outage has ended at [`END`].
-fn after_outage() -> Machine {
+/// Session "s" and global program "p" were created at [`T0`], and an outage has lasted from 5 ms later until [`END`].
+fn after_outage(version: Option<u32>) -> Machine {
     let mut machine = Machine::with_session("s");
+    machine.version = version;
     let put = put_program("", "p", int(1), PROGRAM_TTL_MS);
     machine.run(T0, put).outcome.unwrap();
     // The leader's time continues from before the outage until this command is applied.
     let effects = machine.run(T0 + 5, end_outage(END));
-    assert_eq!(
-        effects.payloads(),
-        [&Payload::OutageEnded(Default::default())]
-    );
+    let ended = stored::OutageEnded {
+        grace_max_ms: 0,
+        downtime_ms: version.map_or(END - T0 - 5, |_| 0),
+    };
+    assert_eq!(effects.payloads(), [&Payload::OutageEnded(ended)]);
     assert_eq!(effects.events[0].time_ms, END);
     assert_eq!(machine.head().time_ms, END);
     machine
 }
 
 #[test]
-fn the_whole_time_to_live_begins_again() {
-    let machine = after_outage();
-    let last = END + TTL_MS - 1;
+fn the_rest_of_the_time_to_live_remains() {
+    let machine = after_outage(None);
+    let last = END + TTL_MS - 5 - 1;
     let effects = machine.clone().run(last, touch("s"));
     assert_eq!(effects.outcome, Ok(Answer::SessionTouched { valid: true }));
     let mut ended = machine.clone();
@@ -47,7 +49,7 @@ fn the_whole_time_to_live_begins_again() {
     let effects = ended.run(last + 1, expire("s"));
     assert_eq!(effects.payloads(), [&Payload::SessionExpired(expired)]);
 
-    let last = END + PROGRAM_TTL_MS - 1;
+    let last = END + PROGRAM_TTL_MS - 5 - 1;
     let effects = machine.clone().run(last, delete_program("", "p"));
     assert_eq!(effects.outcome, Ok(Answer::Done { existed: true }));
     let expired = stored::ProgramExpired {
@@ -61,7 +63,7 @@ fn the_whole_time_to_live_begins_again() {
 
 #[test]
 fn a_session_that_outlives_an_outage_is_not_replaced() {
-    let machine = after_outage();
+    let machine = after_outage(None);
     machine
         .clone()
         .run(END, create("s", TTL_MS))
@@ -77,8 +79,7 @@ fn a_session_that_outlives_an_outage_is_not_replaced() {
 /// list.
 #[test]
 fn earlier_versions_move_a_deadline_with_a_use() {
-    let mut machine = after_outage();
-    machine.version = Some(14);
+    let mut machine = after_outage(Some(14));
     let now = END + 10;
     let effects = machine.run(now, expire("s"));
     let not_expired = Answer::SessionDeleted {
@@ -132,28 +133,7 @@ fn earlier_versions_ignore_the_cap_and_keep_their_row() {
 }
 
 #[test]
-fn a_limit_names_the_outage_while_it_is_a_cause() {
-    let program = |id| put_program("", id, int(1), PROGRAM_TTL_MS);
-    for (sweep, renew, one_more) in [
-        (expire("s"), touch("s"), create("t", TTL_MS)),
-        (expire_program("p"), program("p"), program("q")),
-    ] {
-        let mut machine = after_outage();
-        (
-            machine.limits.sessions_max,
-            machine.limits.global_programs_max,
-        ) = (1, 1);
-        machine.accept(END, sweep);
-        let message = machine
-            .run(END, one_more.clone())
-            .outcome
-            .unwrap_err()
-            .message;
-        let hint =
-            "an outage or a restore has kept 1 from expiring: set limits.outage_grace_max_ms";
-        assert!(message.contains(hint), "{message}");
-        machine.accept(END, renew);
-        let message = machine.run(END, one_more).outcome.unwrap_err().message;
-        assert!(!message.contains("outage"), "{message}");
-    }
+fn the_end_of_an_outage_counts_once_if_it_is_proposed_twice() {
+    let mut machine = after_outage(None);
+    assert_eq!(machine.run(T0 + 6, end_outage(END)).events, []);
 }

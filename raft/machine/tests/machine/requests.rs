@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use snakepit_machine::evolve::{REQUESTS_KEPT_MAX, REQUESTS_KEPT_MIN, REQUESTS_KEPT_MS};
+use snakepit_machine::evolve::{
+    REQUESTS_KEPT_MAX, REQUESTS_KEPT_MIN, REQUESTS_KEPT_MS, SHORT_EPOCH_MS,
+};
 use snakepit_machine::{
     Answer, Body, DeleteSession, HeadRow, Kept, MemoryRows, RejectionKind, Row, RowKey, RowPrefix,
     Rows, RowsExt, RowsMut, SessionRow,
@@ -350,11 +352,26 @@ fn with_variable() -> Machine {
 }
 
 #[test]
-fn a_full_epoch_ends_only_after_ten_minutes() {
+fn earlier_versions_end_a_full_epoch_after_ten_minutes() {
+    for (version, epoch) in [(Some(17), 1), (None, 0)] {
+        let mut machine = with_variable();
+        machine.version = version;
+        run_requests(&mut machine, 0, REQUESTS_KEPT_MIN, T0);
+        run_requests(&mut machine, REQUESTS_KEPT_MIN, 1, T0 + SHORT_EPOCH_MS + 1);
+        assert_eq!(machine.session("s").answers.epoch, epoch);
+        // Only the event that would have ended the epoch is marked.
+        let marked = machine.events.iter().filter(|it| it.cause.keeps_answers);
+        assert_eq!(marked.count(), usize::from(version.is_none()));
+        machine.check_replay();
+    }
+}
+
+#[test]
+fn a_full_epoch_ends_only_after_a_day() {
     let mut machine = with_variable();
     let many = REQUESTS_KEPT_MIN + 300;
     run_requests(&mut machine, 0, many, T0);
-    // Exactly ten minutes after the first answer.
+    // Exactly a day after the first answer.
     run_requests(&mut machine, many, 1, T0 + REQUESTS_KEPT_MS);
     assert_eq!(machine.session("s").answers, current_epoch(0, many + 1, T0));
     assert_eq!(epochs(&machine.rows, "s"), [(0, many + 1)]);
@@ -388,7 +405,7 @@ fn an_epoch_is_deleted_when_the_next_one_ends() {
     run_requests(&mut machine, 0, min, T0);
     let second = T0 + REQUESTS_KEPT_MS + 1;
     run_requests(&mut machine, min, min, second);
-    // For the last answer of the first epoch: 1,024 answers and ten minutes later, it is still stored.
+    // For the last answer of the first epoch: 1,024 answers and a day later, it is still stored.
     let last = second + REQUESTS_KEPT_MS;
     assert!(is_stored(&machine, min - 1, last));
     assert_eq!(epochs(&machine.rows, "s"), [(0, min), (1, min)]);
@@ -409,12 +426,12 @@ fn an_epoch_is_deleted_when_the_next_one_ends() {
 }
 
 #[test]
-fn answers_are_stored_for_ten_minutes_and_1024_requests() {
+fn answers_are_stored_for_a_day_and_1024_requests() {
     let mut machine = with_variable();
     let (mut number, mut time) = (0, T0);
     let mut times: Vec<u64> = Vec::new();
     // Alternate bursts and pauses. Only answers that are old and followed by enough others may be deleted.
-    for (count, pause) in [(700, 400_000), (400, 300_000), (1, 1_200_000), (1_500, 0)]
+    for (count, pause_hours) in [(700, 16), (400, 12), (1, 48), (1_500, 0)]
         .into_iter()
         .cycle()
         .take(9)
@@ -428,7 +445,7 @@ fn answers_are_stored_for_ten_minutes_and_1024_requests() {
             let stored_at = times[usize::try_from(last_deleted).unwrap()];
             assert!(time - stored_at > REQUESTS_KEPT_MS);
         }
-        time += pause;
+        time += pause_hours * 3_600_000;
     }
     assert!(machine.session("s").answers.epoch > 1);
 }

@@ -7,6 +7,27 @@ use snakepit_machine::{
 
 use crate::support::*;
 
+fn too_many_sessions() -> String {
+    let hint = snakepit_machine::wording::FEWER_SESSIONS;
+    format!("there are 2 sessions, the limit sessions_max is 2; hint: {hint}, or raise the limit")
+}
+
+#[test]
+fn a_read_counts_daily_however_long_the_ttl_is() {
+    const DAY_MS: u64 = 24 * 3_600_000;
+    for (version, touched_ms) in [(None, T0 + DAY_MS), (Some(17), T0)] {
+        let mut machine = Machine::default();
+        machine.version = version;
+        machine.accept(T0, create("s", 300 * DAY_MS));
+        for time_ms in [T0 + DAY_MS - 1, T0 + DAY_MS, T0 + 2 * DAY_MS - 1] {
+            machine.accept(time_ms, touch("s"));
+        }
+        assert_eq!(machine.session("s").touched_ms, touched_ms);
+        assert_eq!(machine.events.len(), if version.is_none() { 2 } else { 1 });
+        machine.check_replay();
+    }
+}
+
 const CONFIG: SessionConfig = SessionConfig {
     enable_caching: true,
     cache_ttl_ms: 5,
@@ -120,11 +141,9 @@ fn an_existing_session_does_not_need_room_in_the_limit() {
     machine
         .run(T0, create("a", TTL_MS))
         .assert_answer(Answer::SessionCreated { created: false });
-    machine.run(T0, create("c", TTL_MS)).assert_rejected(
-        RejectionKind::Exhausted,
-        "there are 2 sessions, the limit sessions_max is 2; hint: delete sessions, shorten their ttl, or \
-         raise the limit",
-    );
+    machine
+        .run(T0, create("c", TTL_MS))
+        .assert_rejected(RejectionKind::Exhausted, &too_many_sessions());
     // An expired session makes room only for its own replacement.
     let time = T0 + TTL_MS;
     machine.run(time, create("c", TTL_MS)).outcome.unwrap_err();
@@ -150,11 +169,9 @@ fn a_lowered_limit_also_rejects_recreating_an_expired_session() {
         machine.run(T0, create(id, TTL_MS)).outcome.unwrap();
     }
     machine.limits.sessions_max = 2;
-    machine.run(T0 + TTL_MS, create("a", TTL_MS)).assert_rejected(
-        RejectionKind::Exhausted,
-        "there are 2 sessions, the limit sessions_max is 2; hint: delete sessions, shorten their ttl, or \
-         raise the limit",
-    );
+    machine
+        .run(T0 + TTL_MS, create("a", TTL_MS))
+        .assert_rejected(RejectionKind::Exhausted, &too_many_sessions());
     assert_eq!(machine.head().sessions, 3);
 }
 

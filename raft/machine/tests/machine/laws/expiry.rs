@@ -15,6 +15,7 @@ enum Action {
     Wait { ms: u64 },
     Outage { ms: u64, cap_ms: u64 },
     Sweep,
+    Upgrade,
     Put { ttl_ms: u64 },
     Touch,
     RunJob,
@@ -28,6 +29,7 @@ fn action() -> impl Strategy<Value = Action> {
         4 => (ticks(1, 6), ticks(0, 8)).prop_map(|(ms, cap_ms)| Action::Outage { ms, cap_ms }),
         6 => Just(Action::Sweep),
         3 => ticks(1, 9).prop_map(|ttl_ms| Action::Put { ttl_ms }),
+        1 => Just(Action::Upgrade),
         1 => Just(Action::Touch),
         1 => Just(Action::RunJob),
         1 => Just(Action::Delete),
@@ -73,6 +75,7 @@ impl World {
         match action {
             Action::Wait { ms } => self.now_ms += ms,
             Action::Outage { ms, cap_ms } => self.end_outage(now_ms + ms, cap_ms),
+            Action::Upgrade => self.machine.version = None,
             Action::Sweep => {
                 self.sweep();
                 self.session.take_if(|life| !is_alive(life));
@@ -111,10 +114,13 @@ impl World {
     fn end_outage(&mut self, time_ms: u64, cap_ms: u64) {
         self.machine.limits.outage_grace_max_ms = cap_ms;
         self.run(Body::EndOutage(EndOutage { time_ms }));
-        self.now_ms = time_ms;
+        let downtime_ms = time_ms - std::mem::replace(&mut self.now_ms, time_ms);
         let cap_ms = if cap_ms == 0 { u64::MAX } else { cap_ms };
         for life in self.session.iter_mut().chain(&mut self.program) {
-            life.deadline_ms = life.deadline_ms.max(time_ms + life.ttl_ms.min(cap_ms));
+            life.deadline_ms = match self.machine.version {
+                None => life.deadline_ms + downtime_ms,
+                Some(_) => life.deadline_ms.max(time_ms + life.ttl_ms.min(cap_ms)),
+            };
         }
     }
 
@@ -181,6 +187,7 @@ proptest! {
     #[test]
     fn sessions_and_programs_expire_when_they_say(actions in prop::collection::vec(action(), 1..80)) {
         prop_assert_eq!(first_violation(None, &actions), None);
+        prop_assert_eq!(first_violation(Some(17), &actions), None);
     }
 }
 
@@ -196,5 +203,5 @@ fn version_14_extends_a_deadline_twice() {
         Action::Sweep,
     ];
     assert_eq!(first_violation(Some(14), &actions), Some(3));
-    assert_eq!(first_violation(None, &actions), None);
+    assert_eq!(first_violation(Some(15), &actions), None);
 }

@@ -89,9 +89,6 @@ spec:
             - {name: SNAKEPIT_NODE__KEY, value: /run/secrets/snakepit/node.key}
             - {name: SNAKEPIT_AUDIT__SIGNING_KEY, value: /run/secrets/snakepit/signing.key}
             - {name: SNAKEPIT_AUDIT__CHECKPOINT_DIR, value: /var/lib/snakepit/checkpoints}
-            - {name: SNAKEPIT_LIMITS__SESSIONS_MAX, value: "1000000"}
-            # Without this cap, no session expires for a whole TTL after an outage. Nodes before 0.8.0 reject it.
-            - {name: SNAKEPIT_LIMITS__OUTAGE_GRACE_MAX_MS, value: "86400000"}
             - {name: SNAKEPIT_LISTEN__CLIENT, value: "0.0.0.0:7001"}
             - {name: SNAKEPIT_LISTEN__PEER, value: "0.0.0.0:7101"}
             - {name: SNAKEPIT_LISTEN__HTTP, value: "0.0.0.0:7201"}

@@ -36,21 +36,21 @@ def check_variables(what: str, endpoints: str, session: str, recorded: str, *fie
 
 
 def sessions(cluster: snakepit.Client) -> None:
-    """Exported sessions can be imported. The copies are closed, so that later questions stay cheap."""
+    """Exported sessions can be imported. The copies are deleted, so that later questions stay cheap."""
     file = Path("session.json")
     for name in ("types", "free", "lists"):
         file.write_text(json.dumps(EXPORTS[name]), "utf-8")
         copy = f"{name}-copy"
         works(f"import of {name}", "session", "import", file, "--as", copy, "--principal", "root", *CLUSTER)
         check_variables("its content", ENDPOINTS, copy, name)
-        cluster.session(copy).close(force=True)
+        cluster.session(copy).delete_session()
     if EXPECTED.name == "stopped":
         file = FILES / "large-session.json"
         works("import of the large session", "session", "import", file, "--as", "large-copy", *CLUSTER)
         items = [f"{number:03} " + "0123456789abcdef" * 2048 for number in range(140)]
         large = cluster.session("large-copy")
         check("its content", (large.last("list", 1000), large["text"]), (items, "large " * 350_000))
-        large.close()
+        large.delete_session()
 
 
 def log() -> None:

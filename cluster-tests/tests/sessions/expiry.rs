@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
-use snakepit_client::{Client, Consistency, Moment, PutProgram, Registration, Session};
+use snakepit_client::{
+    Client, Consistency, Moment, PutProgram, Registration, Session, SessionQuery,
+};
 use snakepit_cluster_tests::{Cluster, Spec, audit, eventually};
 use snakepit_machine::{Payload, stored};
 
@@ -267,44 +269,45 @@ async fn an_outage_of_all_nodes_ends_no_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_grace_period_is_capped_reported_and_not_a_use() {
-    const HOUR_MS: u64 = 3_600_000;
-    const CAUSE: &str = "an outage or a restore has kept 1 from expiring";
-    let spec = Spec::nodes(3)
-        .faulty()
-        .set("limits.sessions_max", 1)
-        .set("limits.outage_grace_max_ms", 3_600_000);
+async fn an_outage_adds_only_its_duration_and_reads_count_daily() {
+    const DAY_S: i64 = 24 * 3_600;
+    // The setting of 0.10.0 still parses.
+    let spec = Spec::nodes(3).faulty().set("limits.outage_grace_max_ms", 1);
     let mut cluster = Cluster::start(spec).await;
-    create_session(&cluster.client(), Duration::from_millis(20 * HOUR_MS)).await;
+    create_session(&cluster.client(), Duration::from_secs(20 * 3_600)).await;
+    let before = session_in_list(&cluster.client()).await.unwrap();
+    for id in ["t-read", "t-unread"] {
+        cluster.succeed(&["session", "create", id]);
+    }
     let all = cluster.ids();
     cluster.kill(&all);
     for id in &all {
-        cluster.node(*id).faults().clock_ahead_s(24 * 3_600);
+        cluster.node(*id).faults().clock_ahead_s(2 * DAY_S);
     }
     cluster.restart(&all).await;
-    for id in all {
-        let node = cluster.node(id);
-        eventually("the node's warning names the outage", || async {
-            let log = node.log();
-            log.contains(CAUSE).then_some(()).ok_or(log)
-        })
-        .await;
-    }
-    let (_, warning) = cluster.run(&["cluster", "status"]);
-    assert!(warning.contains(CAUSE), "{warning}");
-    let (_, error) = cluster.run(&["session", "create", "t"]);
-    assert!(error.contains(CAUSE), "{error}");
 
-    // This is within 10% of the TTL after the last use, so the node consults the session's events.
-    let (idle, _) = cluster.succeed(&["session", "ls", "--idle", "23h"]);
-    assert_eq!(idle.as_array().map(Vec::len), Some(1), "{idle}");
+    let client = cluster.client();
+    let query = SessionQuery {
+        idle: Duration::from_secs(23 * 3_600),
+        ..SessionQuery::default()
+    };
+    eventually("only the read counts as a use", || async {
+        client.get_session("t-read").await.unwrap();
+        let idle = client.find_sessions(&query, 0, "").await.unwrap().value;
+        let ids = Vec::from_iter(idle.items.into_iter().map(|session| session.id));
+        (ids == ["s", "t-unread"]).then_some(()).ok_or(ids)
+    })
+    .await;
 
-    let session = session_in_list(&cluster.client()).await.unwrap();
+    let after = session_in_list(&client).await.unwrap();
     let events = cluster.verify().await;
-    let mut outages = events
-        .iter()
-        .filter(|event| event.payload.name() == "OutageEnded");
-    assert!(outages.any(|outage| outage.time_ms + HOUR_MS == session.expires_ms));
+    let downtimes = events.iter().map(|event| match &event.payload {
+        Payload::OutageEnded(outage) if event.time_ms > before.created_ms => outage.downtime_ms,
+        _ => 0,
+    });
+    let downtime_ms: u64 = downtimes.sum();
+    assert_eq!(after.expires_ms, before.expires_ms + downtime_ms);
+    assert!(downtime_ms.abs_diff(DAY_S.unsigned_abs() * 2_000) < 60_000);
 }
 
 #[tokio::test]
@@ -319,6 +322,8 @@ async fn a_time_to_live_can_be_a_minimum_and_can_change() {
         ("a", 900, true, 1_000),
         ("b", 1_100, true, 1_100),
         ("c", 900, false, 900),
+        ("d", 0, true, 1_000),
+        ("e", 0, false, 1_000),
     ] {
         let config = Some(SessionConfig {
             ttl_seconds,

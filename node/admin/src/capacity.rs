@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use snakepit_client::StatusResponse;
-use snakepit_machine::wording::outage_hint;
+use snakepit_machine::wording::FEWER_SESSIONS;
 use snakepit_proto::cluster::LimitUsage;
 use snakepit_report::format::human_bytes;
 
@@ -40,12 +40,7 @@ fn warning(limit: &LimitUsage) -> Warning {
     let raise = format!("raise limits.{name}_max on all nodes");
     let or_raise = |remedy: &str| format!("{remedy}, or {raise}");
     let (noun, hint) = match name.as_str() {
-        "sessions" => (
-            "sessions",
-            or_raise(
-                "delete unused sessions with `snakepit session rm --matching PATTERN --idle TIME`, shorten their TTL",
-            ),
-        ),
+        "sessions" => ("sessions", or_raise(FEWER_SESSIONS)),
         "pools" => ("pools", or_raise("remove pools")),
         "global_programs" => ("global programs", or_raise("delete programs")),
         "jobs_per_session" => (
@@ -72,7 +67,6 @@ fn warning(limit: &LimitUsage) -> Warning {
     };
     let state = if used < max { "near" } else { "at" };
     let problem = format!("the cluster is {state} a limit: {used} of {max} {noun}");
-    let hint = hint + &outage_hint(limit.extended);
     Warning { problem, hint }
 }
 

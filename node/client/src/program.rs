@@ -43,8 +43,8 @@ pub struct PutProgram {
     pub metadata: BTreeMap<String, String>,
     /// Expected current version.
     pub expected_version: Option<u64>,
-    /// Time until a program of the cluster expires after its last change, rounded up to seconds; `None` for the node's
-    /// default.
+    /// Time until a program of the cluster expires after its last change, rounded up to seconds; `None` for the
+    /// longest time that the cluster allows.
     pub ttl: Option<Duration>,
 }
 

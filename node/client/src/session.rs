@@ -51,7 +51,8 @@ pub struct Session {
 /// Options for a new session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewSession {
-    /// Time until the session expires after its last use, rounded up to seconds; `None` for the node's default.
+    /// Time until the session expires after its last use, rounded up to seconds. With `None` it doesn't expire,
+    /// unless the node has a default TTL.
     pub ttl: Option<Duration>,
     /// Metadata of the client.
     pub metadata: BTreeMap<String, String>,
@@ -72,7 +73,7 @@ pub struct SessionQuery {
     pub pattern: String,
     /// Entries that the metadata must contain.
     pub metadata: BTreeMap<String, String>,
-    /// Minimum time since the last use. Its precision is a tenth of the time to live.
+    /// Minimum time since the last use. Reads count once a day, or once in a tenth of a shorter time to live.
     pub idle: Duration,
 }
 
@@ -131,8 +132,8 @@ impl Client {
             subject: session.subject,
             metadata: session.metadata,
             config: Some(config),
+            ttl_is_minimum: config.ttl_seconds == 0,
             omit_tools: true,
-            ..Default::default()
         };
         let answer = self
             .write(request, rpc!(Bridge::initialize_session))
@@ -178,6 +179,18 @@ impl Client {
     pub async fn heartbeat(&self, id: &str) -> Result<Indexed<bool>> {
         let request = bridge::HeartbeatRequest {
             session_id: id.to_owned(),
+            ..Default::default()
+        };
+        let answer = self.write(request, rpc!(Bridge::heartbeat)).await?;
+        Ok(answer.map(|answer| answer.session_valid))
+    }
+
+    /// Change the TTL of a session, and start it again. With `None`, the session doesn't expire. Returns false if it does
+    /// not exist.
+    pub async fn set_ttl(&self, id: &str, ttl: Option<Duration>) -> Result<Indexed<bool>> {
+        let request = bridge::HeartbeatRequest {
+            session_id: id.to_owned(),
+            ttl_seconds: ttl.map_or(-1, seconds),
             ..Default::default()
         };
         let answer = self.write(request, rpc!(Bridge::heartbeat)).await?;

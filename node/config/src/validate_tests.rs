@@ -41,7 +41,7 @@ fn all_problems_are_reported_together_with_hints() {
         s.raft.heartbeat_interval_ms = 100;
         s.raft.election_timeout_min_ms = 50;
         s.limits.message_bytes_max = 65_536;
-        s.session.default_ttl_s = 0;
+        s.session.warn_percent = 0;
         s.log.level = "a=b=c".into();
     });
     assert!(problems.len() >= 4, "{problems:?}");
@@ -174,6 +174,7 @@ fn minimum_times_are_below_maximum_times() {
             s.raft.election_timeout_max_ms = 160;
             s.limits.ttl_min_ms = 20_000;
             s.limits.ttl_max_ms = 10_000;
+            s.session.default_ttl_s = 3_600;
         }),
         [
             "raft.election_timeout_max_ms is 160, it must be above raft.election_timeout_min_ms (300)",

@@ -15,6 +15,11 @@ def test_the_life_of_a_session(api):
     assert not session("PUT session")["created"]
     session("PATCH session", {"ttl_s": 900})
     assert session("GET session").items() >= {"ttl_s": 900, "metadata": {"a": "b"}}.items()
+    session.problem(400, "PATCH session", {})
+    session("PATCH session", {"ttl_s": None})
+    lasting = api.at(session="lasting")
+    lasting("PUT session")
+    assert session("GET session")["ttl_s"] == lasting("GET session")["ttl_s"] == 100 * 366 * 24 * 3600
     assert [session("DELETE session")["existed"] for _ in range(2)] == [True, False]
     assert session.problem(404, "PATCH session", {"ttl_s": 900})["missing"] == "session"
 
@@ -138,6 +143,8 @@ def test_a_tag_names_one_version_of_one_variable(session):
 def test_a_registered_variable_keeps_its_rules(session):
     session("POST variable", {"type": "float", "value": 0, "constraints": {"max": 1}}, name="rate")
     session.problem(400, "PUT variable", {"value": 2}, name="rate")
+    misspelled = {"type": "float", "value": 0, "constraints": {"maximum": 1}}
+    session.problem(400, "POST variable", misspelled, name="other")
     [variable] = session.all("variables")
     assert (variable["type"], variable["value"], variable["constraints"]) == ("float", 0.0, {"max": 1})
 

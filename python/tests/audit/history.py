@@ -38,7 +38,7 @@ def generate(cluster: LocalCluster, client: Client, choices: random.Random, fold
     client.create_session("brief", ttl_s=1)
     for name in SESSIONS:
         client.create_session(name)
-    client.create_session("sealed:ann", subject="ann").close()
+    client.create_session("sealed:ann", subject="ann").delete_session()
     client.erase_subject("ann")
     cli.add_user("gone")
     cli.run("user", "rm", "gone")
@@ -67,7 +67,7 @@ def generate(cluster: LocalCluster, client: Client, choices: random.Random, fold
     acme.submit("echo", job_name="cancelled", delay_s=3600).cancel()
     retried = acme.submit("fail", job_name="retried", retries=0)
     wait_until(lambda: retried.status().state == "failed")
-    cli.run("job", "retry", retried.id, "--principal", "operator")
+    cli.run("job", "retry", retried.id, "--force", "--principal", "operator")
     wait_until(lambda: retried.status().state == "failed")
     answered, asking = (acme.submit("approve", job_name=name) for name in ("answered", "asking"))
     wait_until(lambda: answered.status().questions and asking.status().questions)

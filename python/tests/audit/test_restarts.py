@@ -87,30 +87,23 @@ def test_readers_stop_at_a_restore(server: RealNode, tmp_path: Path) -> None:
     assert "is not a cursor" in cli.run("log", "tail", "--cursor", export, code=1).stderr
 
 
-def test_only_the_first_outage_after_a_restore_ignores_the_cap(server: RealNode, tmp_path: Path) -> None:
+def test_a_restore_extends_a_deadline_by_the_downtime_only(server: RealNode, tmp_path: Path) -> None:
     cli, export = Cli(server.address), tmp_path / "export"
-    server.settings.write_text(server.settings.read_text() + "[limits]\noutage_grace_max_ms = 2500\n")
-
-    def grace_ms(*, restores: bool) -> int:
-        with connect(server.address, timeout_s=WAIT_S) as client:
-            session = client.create_session(f"restores-{restores}", ttl_s=4)
-            server.kill()
-            if restores:
-                old = shutil.move(server.data, tmp_path / "old")
-                snakepit("restore", str(old), "--config", str(server.settings))
-            # The outage must outlast the TTL.
-            time.sleep(4)
-            server.start()
-            events = client.log(events=["OutageEnded", "SessionExpired"], follow=True)
-            for event in events:
-                if event.kind == "OutageEnded":
-                    outage = event
-                elif event.session_id == session.id:
-                    break
-            return int(event.fields["deadline_ms"]) - round(outage.time.timestamp() * 1000)
-
-    assert grace_ms(restores=True) == 4000
-    assert grace_ms(restores=False) == 2500
+    with connect(server.address, timeout_s=WAIT_S) as client:
+        before = client.create_session("idle", ttl_s=86_400).info().expires_at
+        # The session is idle for longer than the tolerance below.
+        time.sleep(2)
+        began = time.monotonic()
+        client.create_session("later")
+        server.kill()
+        old = shutil.move(server.data, tmp_path / "old")
+        snakepit("restore", str(old), "--config", str(server.settings))
+        # A shorter outage is not recorded.
+        time.sleep(11)
+        server.start()
+        client.create_session("restored")
+        added_s = (next(client.sessions("idle")).expires_at - before).total_seconds()
+        assert 10 < added_s < time.monotonic() - began + 1
     cli.run("log", "verify")
     cli.run("log", "export", "--out", export)
     subprocess.run([sys.executable, "-m", "snakepit.verify", export], check=True, timeout=WAIT_S)

@@ -209,7 +209,7 @@ class SessionMachine(RuleBasedStateMachine):
         self.jobs: dict[str, tuple[Any, bool]] = {}
 
     def teardown(self) -> None:
-        self.session.close()
+        self.session.delete_session()
 
     def new_id(self) -> str:
         return f"{'sealed:' if self.sealed else ''}model-{uuid.uuid4()}"
@@ -348,7 +348,7 @@ class SessionMachine(RuleBasedStateMachine):
     def export_and_import(self) -> None:
         copy = self.client.import_session(self.session.export(), self.new_id())
         self.expect(lambda: dict(iter(copy.items())), self.state)
-        copy.close()
+        copy.delete_session()
 
     @precondition(lambda self: self.stub)
     @rule(name=names)

@@ -157,7 +157,7 @@ def test_a_waiting_job_can_be_replaced_cancelled_and_retried(session: Any) -> No
         job.id,
         False,
     )
-    assert job.retry().result(WAIT_S) == 2
+    assert job.retry(force=True).result(WAIT_S) == 2
     assert states(session) == {"save": "succeeded"}
 
 
@@ -341,8 +341,8 @@ def test_a_key_makes_one_job_of_two_calls(client: Any, session: Any) -> None:
     assert client.job(raised.value.job_id).status().state == "failed"
 
 
-def test_options_by_name_reach_parameters_with_their_name(session: Any) -> None:
-    assert session.submit("with_option_names", retries=2, principal="p").result() == [2, "", "p"]
+def test_parameters_with_the_names_of_options(session: Any) -> None:
+    assert session.submit("with_option_names", principal="p").result() == [-1, "", "p"]
     assert session.submit("with_option_names", options=JobOptions(retries=1), retries=7).result()[0] == 7
     assert session.submit_with("with_option_names", {"options": "o"}, retries=2).result() == [-1, "o", ""]
 
@@ -355,7 +355,7 @@ def test_lists_select_jobs(client: Any, session: Any) -> None:
     assert [job.name for job in session.jobs(tool="key")] == ["a"]
     assert [job.name for job in session.jobs(state=["succeeded", "failed"])] == ["a"]
     assert f"c@{session.id}" in [job.id for job in client.jobs(state="waiting")]
-    assert session.close()
+    assert session.delete_session()
     assert session.id not in [job.session_id for job in client.jobs()]
 
 

@@ -207,7 +207,7 @@ def test_optimization_locks_the_variable(node: FakeNode, client: Any, session: A
             session.set("t", 0.6)
         assert type(session.update({"t": 1.0}, atomic=False).errors["t"]) is errors.Refused
         with pytest.raises(errors.Refused):
-            session.close()
+            session.delete_session(force=False)
         assert optimization.set(0.7) == 2
         assert node.bridge.metadata[-1][1]["x-snakepit-optimization-id"] == "o-me"
         expires_at = optimization.expires_at
@@ -275,8 +275,8 @@ def test_session_methods(client: Any, session: Any) -> None:
     assert (info.id, info.ttl_s, info.variables, info.updates) == ("s2", 60, 1, 2)
     assert info.metadata == {"team": "a"}
     assert session.touch()
-    assert session.close()
-    assert not session.close()
+    assert session.delete_session()
+    assert not session.delete_session()
     assert not session.touch()
     with pytest.raises(errors.SessionNotFoundError):
         session.get("x")
@@ -285,7 +285,7 @@ def test_session_methods(client: Any, session: Any) -> None:
 
 
 def test_export_and_import(client: Any, session: Any, tmp_path: Path) -> None:
-    session.register("m", {"a": [1, 2.5, "ä"]}, constraints={"x": 1}, access={"watch": {}})
+    session.register("m", {"a": [1, 2.5, "ä"]}, access={"watch": {}})
     session.register("b", b"\0\1")
     session.register("big", 2**70)
     session.programs.put("p", b"code", metadata={"k": "v"})

@@ -156,9 +156,9 @@ def test_session(client: Any, session: Session) -> None:
     session["x"] = 1
     info = session.info()
     assert (info.id, info.metadata, info.variables, info.updates) == (session.id, {"team": "a"}, 1, 1)
-    assert info.ttl_s == 30 * 24 * 3600
     assert client.create_session(session.id)["x"] == 1
-    assert (session.touch(), session.close(), session.close(), session.touch()) == (True, True, False, False)
+    assert (session.touch(), session.delete_session()) == (True, True)
+    assert (session.touch(), session.delete_session()) == (False, False)
     with pytest.raises(errors.SessionNotFoundError, match=f"Session not found: {session.id}"):
         session.get("x")
     with pytest.raises(errors.SessionNotFoundError):

@@ -239,10 +239,11 @@ def test_a_restart_fails_for_a_dead_node_and_names_it_once() -> None:
 
 
 def test_a_new_session_says_when_it_expires(cli: Commands) -> None:
-    note = "session brief expires after 1h without use; choose another TTL with --ttl\n"
-    assert cli.run("session", "create", "brief") == ("brief\n", note)
-    for ttl in ("30d", "2h"):
-        assert cli.run("session", "create", "lasting", "--ttl", ttl)[1].endswith("after 30d without use\n")
+    assert cli.run("session", "create", "lasting") == ("lasting\n", "")
+    note = "session brief expires after 30d without use"
+    assert cli.run("session", "create", "brief", "--ttl", "30d") == ("brief\n", note + "\n")
+    again = cli.run("session", "create", "brief", "--ttl", "2h")[1]
+    assert again.endswith(f"{note}; `snakepit session set-ttl` changes that\n")
 
 
 def test_a_deleted_session_points_to_its_history(cli: Commands, session: Session) -> None:

@@ -92,6 +92,7 @@ session export s --out s.json
 session import s.json --as copy
 session fork s --at 0s --as fork
 session rollback s --at 0s --dry-run
+session set-ttl copy --ttl 2h
 session rm copy fork
 subject ls => ada
 subject erase ada

@@ -263,16 +263,11 @@ def test_sessions(client: Any, session: Any) -> None:
     assert list(client.sessions(session.id, metadata={"team": "b"})) == []
     assert list(client.sessions(session.id, idle_s=500)) == []
     assert session.touch()
-    assert session.close()
-    assert not session.close()
+    assert session.delete_session()
+    assert not session.delete_session()
     assert not session.touch()
     with pytest.raises(errors.SessionNotFoundError):
         session.get("x")
-
-
-def test_default_time_to_live(client: Any) -> None:
-    assert client.create_session(f"s-{uuid.uuid4()}").info().ttl_s == 30 * 24 * 3600
-    assert client.create_session(f"s-{uuid.uuid4()}", ttl_s=0).info().ttl_s == 3600
 
 
 def test_lower_limit_of_the_cluster() -> None:

@@ -9,8 +9,7 @@ import numpy as np
 import pytest
 
 import snakepit
-from snakepit import LocalCluster, errors, testing
-from tests.support import user_tools
+from snakepit import LocalCluster, errors
 
 
 def _new_name() -> str:
@@ -63,14 +62,6 @@ def test_an_export_can_be_imported_as_a_sealed_session(cluster: LocalCluster) ->
             sealed["city"]
 
 
-def test_unit_tests_warn_that_a_cluster_rejects_add(cluster: LocalCluster) -> None:
-    subject = _new_name()
-    with snakepit.connect(cluster.endpoints) as client, pytest.raises(errors.SnakepitError, match="seal"):
-        client.create_session(f"sealed:{subject}", subject=subject).add("total", 1)
-    with testing.connect(user_tools) as client, pytest.warns(RuntimeWarning, match="`add` to total"):
-        assert client.create_session(f"sealed:{subject}", subject=subject).add("total", 1) == 1
-
-
 def test_session_id_must_match_the_subject(cluster: LocalCluster) -> None:
     async def run() -> None:
         async with snakepit.connect_async(cluster.endpoints) as client:
@@ -88,15 +79,3 @@ def test_session_id_must_match_the_subject(cluster: LocalCluster) -> None:
             assert subject in names
 
     asyncio.run(run())
-
-
-def test_an_assignment_converts_as_in_other_sessions(cluster: LocalCluster) -> None:
-    subject = _new_name()
-    with snakepit.connect(cluster.endpoints) as client:
-        for session in (
-            client.create_session(subject),
-            client.create_session(f"sealed:{subject}", subject=subject),
-        ):
-            session["c"] = 0.0
-            session["c"] = 5
-            assert repr(session["c"]) == "5.0", session

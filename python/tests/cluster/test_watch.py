@@ -52,7 +52,7 @@ def test_initial_values_and_changes(session: Any) -> None:
 def test_watch_ends_with_its_session(session: Any) -> None:
     session.register("a", 1)
     with session.watch("a", initial=False) as watch:
-        session.close()
+        session.delete_session()
         with pytest.raises(errors.SessionNotFoundError):
             next(watch)
 

@@ -85,7 +85,7 @@ def test_session_requests_have_the_calls_token(node: FakeNode, link: Link) -> No
     assert link.value(link.call("look", session="s1", name="x")) == {"a": [1, 2.5]}
     assert link.value(link.call("look_async", session="s1", name="x")) == {"a": [1, 2.5]}
     tokens = {name: metadata.get("x-snakepit-call-token") for name, metadata in node.bridge.metadata}
-    assert tokens == {"SetVariable": "token-1", "Commit": "token-1", "GetVariable": "token-3"}
+    assert tokens == {"Commit": "token-1", "GetVariable": "token-3"}
     missing = link.error(link.call("look", session="s1", name="y"))
     assert (missing.type, missing.message) == ("VariableNotFoundError", "Variable not found: y")
 

@@ -68,7 +68,6 @@ CALLS = {
     },
     # These block or fail the workflow.
     "refused": {
-        "Session.close": lambda session, _: session.close(),
         "Session.delete_session": lambda session, _: session.delete_session(),
         "Session.depend": lambda session, _: session.depend("count", "spare"),
         "Session.emit": lambda session, _: session.emit("log", "b"),
@@ -77,6 +76,7 @@ CALLS = {
         "Session.register": lambda session, _: session.register("new", 1),
         "Session.rollback": lambda session, _: session.rollback("count", 1),
         "Session.set_access": lambda session, _: session.set_access("count", []),
+        "Session.set_ttl": lambda session, _: session.set_ttl(60),
         "Session.start_optimization": lambda session, _: session.start_optimization(
             "count", optimizer_id="me"
         ),

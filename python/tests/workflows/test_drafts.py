@@ -294,7 +294,7 @@ def test_an_erasure_ends_the_drafts_of_a_sealed_session(client, reader, gates):
     client.erase_subject(subject)
     gates[0].open()
     assert (page.read().kind, page.texts) == ("discard", ["a"])
-    session.close()
+    session.delete_session()
     with pytest.raises(errors.SessionNotFoundError):
         page.read()
 

@@ -217,10 +217,6 @@ impl<'a> RemovalReport<'a> {
             notes,
             "warning: removing history does not undo a leak\nhint: rotate all credentials that were ever in the log"
         );
-        tell!(
-            notes,
-            "warning: a restore starts all TTLs over, so a session never expires if its TTL is longer than the time between removals\nhint: delete such sessions with `snakepit session rm` when they are due"
-        );
         if is_backup {
             tell!(
                 notes,

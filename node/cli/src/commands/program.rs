@@ -64,7 +64,7 @@ pub(crate) struct Put {
     /// Fail if the current version is not VERSION
     #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
     if_version: Option<u64>,
-    /// TTL of a cluster-wide program, counted from its last change [default: 1h]
+    /// TTL of a cluster-wide program, counted from its last change [default: it doesn't expire]
     #[arg(long, value_parser = duration, value_name = "TIME", conflicts_with = "session")]
     ttl: Option<Duration>,
     #[command(flatten)]

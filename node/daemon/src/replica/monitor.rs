@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use snakepit_machine::RowsExt as _;
-use snakepit_machine::wording::outage_hint;
+use snakepit_machine::wording::FEWER_SESSIONS;
 use snakepit_raft::{GroupStatus, ReadError, Role};
 use tokio_util::sync::CancellationToken;
 
@@ -103,7 +102,7 @@ impl Replica {
 
 /// Checks for a leader and updates the metrics periodically, until `stop`.
 pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
-    let mut session_warning = None;
+    let mut was_near_limit = false;
     // A starting node gets as long to find a leader as a running one.
     let grace_end = Instant::now() + CONFIRMATION_MAX_AGE;
     let mut members = MemberMetrics::default();
@@ -135,7 +134,7 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
         let backup = replica.last_backup().await;
         set("snakepit_backup_timestamp_seconds", backup.time_ms / 1_000);
         members.record(&status, replica.group.spare_voters());
-        check_session_count(&replica, head.sessions, &mut session_warning).await;
+        check_session_count(&replica, head.sessions, &mut was_near_limit);
         let interval = if replica.can_serve_sessions() {
             CHECK_INTERVAL
         } else {
@@ -148,43 +147,19 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
     }
 }
 
-/// What a warning about the session limit has said. A later variant says more.
-#[derive(Clone, Copy, PartialEq, PartialOrd)]
-enum SessionWarning {
-    NearLimit,
-    AfterOutage,
-}
-
-/// Updates the session and clock metrics. Warns once each time the session count approaches its limit, and again if an
-/// outage turns out to contribute.
-async fn check_session_count(
-    replica: &Replica,
-    sessions: u64,
-    logged: &mut Option<SessionWarning>,
-) {
+/// Updates the session and clock metrics. Warns once each time the session count approaches its limit.
+fn check_session_count(replica: &Replica, sessions: u64, was_near_limit: &mut bool) {
     let sessions_max = replica.settings.limits.sessions_max;
     let offset_ms = replica.group.status().clock_offset_ms;
     metrics::gauge!("snakepit_clock_offset_seconds").set(offset_ms as f64 / 1_000.0);
     metrics::gauge!("snakepit_sessions_used_ratio").set(sessions as f64 / sessions_max as f64);
     let is_near_limit = sessions.saturating_mul(100)
         >= sessions_max.saturating_mul(replica.settings.session.warn_percent);
-    if !is_near_limit {
-        *logged = None;
-        return;
-    }
-    let outages = replica.read_blocking(|state| Ok(state.rows().outages()?));
-    let extended = outages.await.map_or(0, |outages| outages.extended_sessions);
-    let warning = Some(match extended {
-        0 => SessionWarning::NearLimit,
-        _ => SessionWarning::AfterOutage,
-    });
-    if warning > *logged {
-        *logged = warning;
+    if !std::mem::replace(was_near_limit, is_near_limit) && is_near_limit {
         tracing::warn!(
             sessions,
             sessions_max,
-            "the cluster is close to its session limit; hint: delete some, shorten their TTL, or raise limits.sessions_max{}",
-            outage_hint(extended)
+            "the cluster is close to its session limit; hint: {FEWER_SESSIONS}, or raise limits.sessions_max"
         );
     }
 }

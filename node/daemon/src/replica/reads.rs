@@ -1,16 +1,16 @@
 //! The read path. A read first waits for a *barrier*, which guarantees that this node has applied every write that the
 //! request must see, and then reads the local rows.
 //!
-//! A read also extends its session's TTL. That write (a *touch*) runs in the background, at most once per 10% of the
-//! TTL.
+//! A read also extends its session's TTL. That write (a *touch*) runs in the background, once per 10% of the TTL or
+//! once a day, whichever is sooner.
 
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use snakepit_machine::{
-    BackupRow, Body, Command, Origin, Rejection, Rows, RowsExt as _, SessionRow, TouchSession,
-    incomplete,
+    BackupRow, Body, Command, Origin, Rejection, Rows, RowsExt as _, SAFE_DEFAULTS_SINCE,
+    SessionRow, TouchSession, incomplete,
 };
 use snakepit_raft::{Barrier, Consistency, ReadError};
 use snakepit_storage::{StateStore, StateView};
@@ -226,7 +226,10 @@ impl Replica {
 
     /// Extends a session's TTL in the background, unless it was touched recently.
     fn touch_in_background(&self, session: &SessionRow, now_ms: u64) {
-        if !session.wants_touch(now_ms) {
+        // Earlier versions of the state machine ignore a daily touch, so every read would propose another one.
+        let is_daily =
+            session.wants_daily_touch(now_ms) && self.machine_version() >= SAFE_DEFAULTS_SINCE;
+        if !(is_daily || session.wants_touch(now_ms)) {
             return;
         }
         let touches = self.touches.clone();

@@ -86,9 +86,9 @@ impl Capacity {
         let read = replica.read_blocking(|state| {
             let rows = state.rows();
             let users = rows.users()?.len();
-            Ok((rows.head()?, rows.outages()?, users))
+            Ok((rows.head()?, users))
         });
-        let Ok((head, outages, users)) = read.await else {
+        let Ok((head, users)) = read.await else {
             return Vec::new();
         };
         let limits = &replica.settings.limits;
@@ -120,11 +120,7 @@ impl Capacity {
             max,
             // A limit of 0 turns a feature off.
             is_near: max > 0 && used >= self.warning_threshold(max),
-            extended: match name {
-                "sessions" => outages.extended_sessions,
-                "global_programs" => outages.extended_programs,
-                _ => 0,
-            },
+            ..LimitUsage::default()
         };
         all.map(usage).into()
     }

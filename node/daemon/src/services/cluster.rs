@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use serde_json::Value as Json;
@@ -28,6 +28,9 @@ use crate::services::{Node, Reply, Scope};
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the event that records a request to stop workers.
 const LOG_TIMEOUT: Duration = Duration::from_secs(1);
+/// A page of sessions ends after this time, even if it is empty, so that a filter that few sessions match can't make the
+/// request time out.
+const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
 
 service! {
     impl cluster_server::Cluster {}
@@ -126,6 +129,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         labels: replica.settings.node.labels.clone(),
         own: Some(local_member(node)),
         clock_offset_ms: status.clock_offset_ms,
+        time_ms: (jiff::Timestamp::now().as_millisecond() - status.clock_offset_ms).unsigned_abs(),
         disk_free_bytes,
         disk_used_bytes: node.capacity.disk_usage(),
         is_disk_low: space >= DiskSpace::Low,
@@ -210,23 +214,33 @@ pub(crate) async fn list_sessions(
     let read = replica.read_view(move |store, state| {
         let mut page = ListSessionsResponse::default();
         let mut budget = ResponseBudget::new(RESPONSE_BYTES_MAX);
-        for row in state.find_sessions(
-            pages::pattern_or_wildcard(&request.pattern),
-            &request.page_token,
-        )? {
-            let row = row?;
-            let is_alive = state.is_alive(&row, barrier.time_ms)?;
-            let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
-            if !(is_alive && is_allowed && is_selected(store, &row, &request, barrier.time_ms)?) {
+        let scan_end = Instant::now() + SCAN_TIME_MAX;
+        let pattern = pages::pattern_or_wildcard(&request.pattern);
+        let mut rows = state.find_sessions(pattern, &request.page_token)?;
+        while let Some(row) = rows.next().transpose()? {
+            // The token is an id, so only a session that the user may see can end a page.
+            if let Some(user) = user.as_ref().filter(|user| !user.may_use(&row.id)) {
+                let Some(mut next) = user.first_with_jobs_from(&row.id) else {
+                    break;
+                };
+                // Skip the sessions of other users. The search starts after the given id.
+                next.pop();
+                if next > row.id {
+                    rows = state.find_sessions(pattern, &next)?;
+                }
                 continue;
             }
-            let session = convert::session(row, state, barrier.time_ms)?;
-            if !budget.try_add(&session) {
-                return Ok(page);
+            let is_alive = state.is_alive(&row, barrier.time_ms)?;
+            let id = row.id.clone();
+            if is_alive && is_selected(store, &row, &request, barrier.time_ms)? {
+                let session = convert::session(row, state, barrier.time_ms)?;
+                if !budget.try_add(&session) {
+                    return Ok(page);
+                }
+                page.sessions.push(session);
             }
-            page.next_page_token.clone_from(&session.session_id);
-            page.sessions.push(session);
-            if page.sessions.len() == size {
+            page.next_page_token = id;
+            if page.sessions.len() == size || Instant::now() >= scan_end {
                 return Ok(page);
             }
         }
@@ -250,8 +264,8 @@ fn is_selected(
         && is_idle(store, session, request.idle_ms_min, now_ms)?)
 }
 
-/// Whether a session has been unused for at least `idle_ms`. The row's `touched_ms` is only updated once per 10% of the
-/// TTL, which can be years. If a later use could have gone unrecorded, the session's last event is checked too.
+/// Whether a session has been unused for at least `idle_ms`. Writes only update the row's `touched_ms` once per 10% of
+/// the TTL, which can be years. If there could have been a later write, the session's last event is checked too.
 fn is_idle(
     store: &StateStore,
     session: &SessionRow,

@@ -1,6 +1,7 @@
 //! `snakepit session`: create, list, show, copy, roll back and delete sessions.
 
 mod rollback;
+mod ttl;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -32,12 +33,16 @@ pub(crate) enum Verb {
         /// Session id
         id: String,
     },
+    /// Change the TTL of sessions, counted from now
+    ///
+    /// This counts as a use of each session.
+    SetTtl(ttl::Args),
     /// Delete sessions and their contents, and cancel their unfinished jobs
     #[command(mut_arg("names", |names| names.required_unless_present("idle")))]
     Rm {
         #[command(flatten)]
         targets: Targets,
-        /// With --matching: only sessions that have no open jobs and have been idle for this long. Every write counts as a use, but reads count at most once per 10% of the TTL
+        /// With --matching: only sessions that have no open jobs and have been idle for this long. Every write counts as a use; reads count once a day, or once per 10% of the TTL if that is sooner
         #[arg(long, value_parser = duration, value_name = "TIME", requires = "matching", conflicts_with = "names")]
         idle: Option<Duration>,
         /// Delete sessions even if an optimization has locked one of their variables
@@ -82,7 +87,7 @@ pub(crate) enum Verb {
 pub(crate) struct Create {
     /// Session id [default: a new UUID]
     id: Option<String>,
-    /// TTL of the session, counted from its last use [default: the node's session.default_ttl_s, which defaults to 1h]
+    /// TTL of the session, counted from its last use [default: it doesn't expire, unless the node has session.default_ttl_s]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     ttl: Option<Duration>,
     /// Metadata; may be repeated
@@ -115,7 +120,7 @@ pub(crate) struct List {
     /// Only sessions with this metadata; may be repeated
     #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
     meta: Vec<(String, String)>,
-    /// Only sessions that have been idle for this long. Every write counts as a use, but reads count at most once per 10% of the TTL
+    /// Only sessions that have been idle for this long. Every write counts as a use; reads count once a day, or once per 10% of the TTL if that is sooner
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "0")]
     idle: Duration,
     /// Maximum number of sessions to list; 0 for all
@@ -160,6 +165,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             let session = missing_session::explain(&client, session, &id).await?;
             context.record(COLUMNS, &session.value)
         }
+        Verb::SetTtl(args) => ttl::run(context, args).await,
         Verb::Rm {
             targets,
             idle,
@@ -205,11 +211,13 @@ async fn create(context: &Context, args: Create) -> Result {
         note!("session {id} already exists and was not changed");
     }
     // The session exists even if this read fails.
-    if let Ok(session) = client.get_session(&id).await {
+    if let Ok(session) = client.get_session(&id).await
+        && session.value.ttl_s < ttl::FOREVER_S
+    {
         let ttl = human_ms(session.value.ttl_s.saturating_mul(1_000));
-        let advice = match created && args.ttl.is_none() {
-            true => "; choose another TTL with --ttl",
-            false => "",
+        let advice = match created && args.ttl.is_some() {
+            true => "",
+            false => "; `snakepit session set-ttl` changes that",
         };
         note!("session {id} expires after {ttl} without use{advice}");
     }
@@ -287,8 +295,8 @@ async fn export(context: &Context, id: &str, out: Option<&Path>) -> Result {
 }
 
 async fn fork(context: &Context, id: &str, at: MomentArg, new: &str) -> Result {
-    let client = context.client()?;
-    let export = client.export_session_at(id, at.0).await?.value;
+    let client = context.client_with_clock().await?;
+    let export = client.export_session_at(id, at.moment()).await?.value;
     let position = export.position;
     let created = client.import_session(new, export).await?.value;
     let sentence = format!(

@@ -98,18 +98,9 @@ pub(super) async fn set(context: &Context, args: Set) -> Result {
         ANY.clone_into(&mut registration.type_name);
     }
     let may_surprise = explain_pause(session, name, &registration.value).is_some();
-    let assignment = Assignment {
-        value: registration.value.clone(),
-        expected_version: args.if_version,
-        metadata: registration.metadata.clone(),
-    };
-    let version = match client.assign_variable(session, name, assignment).await {
-        // If the session does not exist, the registration fails with that error.
-        Err(ClientError::NotFound(_)) if args.if_version.is_none() => {
-            client.register_variable(session, registration).await?.value
-        }
+    let version = match store(&client, session, registration, args.if_version).await {
+        Ok(version) => version,
         Err(error) => return Err(refusal(&client, session, name, error).await),
-        Ok(version) => version.value,
     };
     // The variable's type may have converted the value, such as 0 to false.
     if may_surprise
@@ -119,6 +110,35 @@ pub(super) async fn set(context: &Context, args: Set) -> Result {
         note!("{explanation}");
     }
     print_version(context, name, version)
+}
+
+/// Set or create a variable, and return its version.
+async fn store(
+    client: &Client,
+    session: &str,
+    new: Registration,
+    expected_version: Option<u64>,
+) -> Result<u64, ClientError> {
+    let name = new.name.as_str();
+    // A commit is exact even while the cluster has nodes of 0.10.0, but it takes no ids, types or metadata.
+    let is_plain = new.type_name == ANY && new.metadata.is_empty() && !name.starts_with("var_");
+    if is_plain && expected_version.is_none() {
+        let commit = Commit::default().set(name, &new.value);
+        return Ok(client.commit(session, commit).await?[name].version);
+    }
+    let assignment = Assignment {
+        value: new.value.clone(),
+        expected_version,
+        metadata: new.metadata.clone(),
+    };
+    let version = match client.assign_variable(session, name, assignment).await {
+        // If the session does not exist, the registration fails with that error.
+        Err(ClientError::NotFound(_)) if expected_version.is_none() => {
+            client.register_variable(session, new).await
+        }
+        result => result,
+    };
+    Ok(version?.value)
 }
 
 /// Create a variable, or fail if it exists.
@@ -140,6 +160,10 @@ pub(super) async fn register(context: &Context, args: Register) -> Result {
         access_json: args.access.unwrap_or_default(),
         ..args.new.registration()?
     };
+    let (type_name, constraints) = (&registration.type_name, &registration.constraints_json);
+    if let Some(problem) = snakepit_client::find_unused_constraint(type_name, constraints) {
+        return Err(Error::usage(problem));
+    }
     let client = args.new.place.lock.client(context)?;
     let (session, name) = (&args.new.place.session.id, &args.new.name);
     match client.register_variable(session, registration).await {

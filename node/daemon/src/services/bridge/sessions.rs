@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use snakepit_config::Settings;
 use snakepit_machine::{
     Answer, Body, CreateSession, DeleteSession, RejectionKind, SessionConfig, SessionRow, SetTtl,
 };
@@ -19,6 +20,8 @@ use crate::services::{Reply, Scope};
 
 /// The most variables that `InitializeSession` returns for an existing session. `ListVariables` returns them all.
 const INITIAL_VARIABLES_MAX: u64 = 1_000;
+/// The `ttl_seconds` with which a heartbeat requests the longest TTL.
+pub(crate) const LONGEST_TTL: i64 = -1;
 
 pub(crate) async fn initialize_session(
     scope: Scope,
@@ -33,16 +36,15 @@ pub(crate) async fn initialize_session(
     if !request.subject.is_empty() && is_sealed(&session_id) {
         node.subjects.subject_key(context, &request.subject).await?;
     }
-    let default_ttl_s = node.replica.settings.session.default_ttl_s;
-    let requested_ms = ttl_ms(config.ttl_seconds, default_ttl_s)?;
-    let min_ms = match request.ttl_is_minimum {
-        true => ttl_ms(0, default_ttl_s)?,
-        false => 0,
+    let settings = &node.replica.settings;
+    let ttl_ms = match request.ttl_is_minimum {
+        true => ttl_ms(config.ttl_seconds, 0)?.max(default_ttl_s(settings) * 1_000),
+        false => ttl_ms(config.ttl_seconds, bridge_ttl_s(settings))?,
     };
     let body = CreateSession {
         session_id: session_id.clone(),
         metadata: request.metadata,
-        ttl_ms: requested_ms.max(min_ms),
+        ttl_ms,
         config: session_config(&config)?,
         subject: request.subject,
     };
@@ -120,6 +122,29 @@ pub(crate) fn session_config(config: &bridge::SessionConfig) -> Result<SessionCo
     })
 }
 
+/// The longest TTL that the cluster allows, in seconds. It stands for "never expires".
+pub(crate) fn longest_ttl_s(settings: &Settings) -> u64 {
+    settings.limits.ttl_max_ms / 1_000
+}
+
+/// The TTL of a session whose creator has chosen none, in seconds.
+pub(crate) fn default_ttl_s(settings: &Settings) -> u64 {
+    match settings.session.default_ttl_s {
+        0 => longest_ttl_s(settings),
+        seconds => seconds,
+    }
+}
+
+/// The same for a request without `ttl_is_minimum`. Clients of Snakepit for Elixir rely on their sessions to expire after
+/// an hour.
+fn bridge_ttl_s(settings: &Settings) -> u64 {
+    let shortest_s = settings.limits.ttl_min_ms.div_ceil(1_000);
+    match settings.session.default_ttl_s {
+        0 => shortest_s.max(3_600).min(longest_ttl_s(settings)),
+        seconds => seconds,
+    }
+}
+
 pub(crate) fn ttl_ms(requested_s: i64, default_s: u64) -> Result<u64, Failure> {
     let hint = "use a positive number, or 0 for the default";
     let seconds = match require_non_negative("ttl_seconds", requested_s, hint)? {
@@ -158,7 +183,11 @@ pub(crate) async fn heartbeat(scope: Scope, request: HeartbeatRequest) -> Reply<
 
 /// Renews a session, and changes its TTL if the request has one. Returns the previous TTL.
 async fn renew(scope: &Scope, request: HeartbeatRequest) -> Reply<u64> {
-    let (session_id, ttl_ms) = (request.session_id, ttl_ms(request.ttl_seconds, 0)?);
+    let session_id = request.session_id;
+    let ttl_ms = match request.ttl_seconds {
+        LONGEST_TTL => longest_ttl_s(&scope.node.replica.settings) * 1_000,
+        seconds => ttl_ms(seconds, 0)?,
+    };
     let read = scope.read_rows(&session_id, |_, session, _| Ok(session.ttl_ms));
     let (index, current_ms) = read.await?;
     if ttl_ms == 0 || ttl_ms == current_ms {
@@ -176,8 +205,10 @@ pub(crate) async fn cleanup_session(
         session_id: request.session_id,
         force: request.force,
     };
-    let (index, Answer::SessionDeleted { existed, resources }) =
-        scope.node.jobs.delete_session(&scope.context, body).await?
+    let (jobs, is_workflow) = (&scope.node.jobs, scope.node.catalog.workflow_test());
+    let (index, Answer::SessionDeleted { existed, resources }) = jobs
+        .delete_session(&scope.context, body, &is_workflow)
+        .await?
     else {
         return Err(request_id_reused());
     };

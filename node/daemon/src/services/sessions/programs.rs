@@ -13,10 +13,8 @@ use crate::messages::convert::{self, ViewContext};
 use crate::messages::pages;
 use crate::messages::pages::{PAGE_SIZE_MAX, page_size};
 use crate::messages::requests::{decode_value, expected_version, positive_or_default};
+use crate::services::bridge::sessions::longest_ttl_s;
 use crate::services::{Reply, Scope};
-
-/// The default TTL of a global program, counted from its last change, as in Snakepit for Elixir.
-const DEFAULT_TTL_S: u64 = 3_600;
 
 pub(crate) async fn put(scope: Scope, request: PutProgramRequest) -> Reply<PutProgramResponse> {
     check_may_write(&scope, &request.session_id)?;
@@ -24,7 +22,8 @@ pub(crate) async fn put(scope: Scope, request: PutProgramRequest) -> Reply<PutPr
     let ttl_ms = match request.ttl_seconds {
         0 if !request.session_id.is_empty() => 0,
         seconds => {
-            positive_or_default("ttl_seconds", seconds, DEFAULT_TTL_S)?.saturating_mul(1_000)
+            let longest_s = longest_ttl_s(&scope.node.replica.settings);
+            positive_or_default("ttl_seconds", seconds, longest_s)?.saturating_mul(1_000)
         }
     };
     let body = PutProgram {

@@ -13,12 +13,13 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods, _status
 from snakepit._values._variable import to_datetime
-from snakepit.errors import Invalid
+from snakepit.errors import Invalid, SessionNotFoundError
 
 PAGE: Final = 1000
-# How long after its last use a session ends if its creator does not say it, and the node's default is not
-# longer. That is usually one hour, because programs of the bridge protocol expect it.
+# The shortest TTL of a session whose creator has chosen none, even if the node's default TTL is shorter.
 TTL_S: Final = 30 * 24 * 3600
+# The TTL with which a heartbeat requests the longest one that the cluster allows.
+LONGEST_TTL: Final = -1
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +70,7 @@ def create(
         metadata=or_empty(metadata),
         config=config,
         subject=subject,
-        ttl_is_minimum=ttl_s is None,
+        ttl_is_minimum=not ttl_s,
         omit_tools=True,
     )
     call = Scope().call(
@@ -94,6 +95,15 @@ def touch(scope: Scope) -> Call[bool]:
     """Extend the session's lifetime. Returns False if it no longer exists."""
     request = pb.HeartbeatRequest(session_id=scope.id)
     return scope.call(_methods.HEARTBEAT, request, lambda response: response.session_valid)
+
+
+def set_ttl(scope: Scope, ttl_s: int | None) -> Steps[None]:
+    """Change the session's TTL, and start it again."""
+    if ttl_s is not None and ttl_s <= 0:
+        raise Invalid(f"ttl_s is {ttl_s}", hint="pass a positive number, or None to let the session stay")
+    request = pb.HeartbeatRequest(session_id=scope.id, ttl_seconds=ttl_s or LONGEST_TTL)
+    if not (yield scope.call(_methods.HEARTBEAT, request, lambda response: response.session_valid)):
+        raise SessionNotFoundError(f"Session not found: {scope.id}")
 
 
 def close(scope: Scope, *, force: bool) -> Call[bool]:

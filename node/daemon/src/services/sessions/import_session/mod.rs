@@ -8,7 +8,7 @@ use super::export_session::FORMAT;
 use crate::failure::Failure;
 use crate::messages::convert;
 use crate::replica::is_sealed;
-use crate::services::bridge::sessions::{session_config, ttl_ms};
+use crate::services::bridge::sessions::{default_ttl_s, session_config, ttl_ms};
 use crate::services::{Reply, Scope};
 
 mod contents;
@@ -75,10 +75,9 @@ pub(crate) async fn import_session(
     let value_bytes_max = replica.settings.limits.value_bytes_max;
     let contents = Contents::new(&export, value_bytes_max)?;
     let config = export.config.unwrap_or_default();
-    let default_ttl_s = replica.settings.session.default_ttl_s;
     let body = ImportSession {
         session_id: session_id.clone(),
-        ttl_ms: ttl_ms(config.ttl_seconds, default_ttl_s)?,
+        ttl_ms: ttl_ms(config.ttl_seconds, default_ttl_s(&replica.settings))?,
         config: session_config(&config)?,
         subject,
         variables: contents.variables,

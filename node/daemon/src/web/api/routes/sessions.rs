@@ -16,7 +16,7 @@ use snakepit_proto::cluster::ListSessionsRequest;
 
 use super::{Caller, Limit, Paged, Problem, Result, Time, non_default, page};
 use crate::services::bridge::sessions::{
-    cleanup_session, get_session, heartbeat, initialize_session,
+    LONGEST_TTL, cleanup_session, get_session, heartbeat, initialize_session,
 };
 use crate::services::cluster::list_sessions;
 use crate::web::api::condition::is_create_only;
@@ -90,7 +90,8 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Sess
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewSession {
-    /// The session expires after this many seconds of inactivity.
+    /// The session expires after this many seconds of inactivity. By default it doesn't expire, unless the node has
+    /// `session.default_ttl_s`.
     ttl_s: Option<NonZeroU32>,
     metadata: Option<BTreeMap<String, String>>,
     /// The data subject whose key encrypts the session's values. If set, the session id must start with `sealed:`.
@@ -117,7 +118,7 @@ pub(super) async fn create(
             ..Default::default()
         }),
         subject: new.subject.unwrap_or_default(),
-        ttl_is_minimum: false,
+        ttl_is_minimum: new.ttl_s.is_none(),
         omit_tools: true,
     };
     let must_be_new = is_create_only(&caller)?;
@@ -133,7 +134,10 @@ pub(super) async fn create(
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SessionChange {
-    ttl_s: NonZeroU32,
+    /// The session expires after this many seconds of inactivity, counted from now. With null, it doesn't expire.
+    #[serde(deserialize_with = "Option::deserialize")]
+    #[schemars(required, extend("type" = ["integer", "null"]))]
+    ttl_s: Option<NonZeroU32>,
 }
 
 pub(super) async fn change(
@@ -143,7 +147,7 @@ pub(super) async fn change(
 ) -> Result<()> {
     let request = HeartbeatRequest {
         session_id: session.clone(),
-        ttl_seconds: change.ttl_s.get().into(),
+        ttl_seconds: change.ttl_s.map_or(LONGEST_TTL, |ttl| ttl.get().into()),
         client_time: None,
     };
     let response = caller.write(&session, request, heartbeat).await?;

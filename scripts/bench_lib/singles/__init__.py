@@ -25,6 +25,7 @@ MODULES = {
     "deploy_check": "the time and memory of a deploy's check of many open workflows",
     "removal": "a restore that removes 90% of a shop's orders, beside an ordinary one",
     "round_trips": "the network round trips of a job; needs root",
+    "sessions": "listings, memory and a restart with a million sessions",
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",
     "shop": "read-only commands and console pages with ten times the orders, and a large shop's faults",
     "uploads": "the server CPU time for uploads of 1 and 10 MB, beside a form in FastAPI",

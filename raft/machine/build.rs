@@ -42,6 +42,7 @@ fn main() {
         .type_attribute(format!("{PACKAGE}.JobEntryRecorded"), calls)
         // See `AppendJournal::entries`.
         .field_attribute(format!("{PACKAGE}.JobEntryRecorded.exclude_submitter"), "#[serde(skip)]")
+        .field_attribute(format!("{PACKAGE}.JobEntryRecorded.consumes_signal"), "#[serde(skip)]")
         .type_attribute(format!("{PACKAGE}.WaitCondition"), calls)
         .type_attribute(format!("{PACKAGE}.Removal"), calls)
         .compile_fds(descriptors)

@@ -183,12 +183,17 @@ impl Planner<'_> {
             if is_intact && is_known && cursor.cron == cron {
                 continue;
             }
-            if is_intact
-                && is_known
-                && let Some(times) = self.dropped_by_change(name)?
-            {
-                cursor.dropped = Some(times.clone());
-                dropped.push((name.clone(), times));
+            if !(is_intact && is_known) {
+                cursor.owed_ms = None;
+            } else if let Some(mut times) = self.due_at_change(name)? {
+                // As always, the times that were missed collapse into the latest one.
+                cursor.owed_ms = Some(times.last_ms);
+                if times.first_ms < times.last_ms {
+                    let earlier = cron::last_run_ms(&times.cron, times.first_ms, times.last_ms - 1);
+                    times.last_ms = earlier.unwrap_or(times.first_ms);
+                    cursor.dropped = Some(times.clone());
+                    dropped.push((name.clone(), times));
+                }
             }
             cursor.after_ms = if is_intact {
                 cursor.after_ms.max(self.pool.updated_ms)
@@ -203,7 +208,7 @@ impl Planner<'_> {
             restarting.push(name.clone());
         }
         for name in declared.iter().filter(|it| !schedules.contains_key(*it)) {
-            dropped.extend(self.dropped_by_change(name)?.map(|it| (name.clone(), it)));
+            dropped.extend(self.due_at_change(name)?.map(|it| (name.clone(), it)));
         }
         // After a wipe, a schedule that is left for a later commit must not pass for a new one, or it could repeat a run.
         let is_declared =
@@ -219,7 +224,7 @@ impl Planner<'_> {
     }
 
     /// The times that were still waiting to run when a schedule was changed or removed.
-    fn dropped_by_change(&self, name: &str) -> Result<Option<Dropped>, RowsError> {
+    fn due_at_change(&self, name: &str) -> Result<Option<Dropped>, RowsError> {
         let value = |variable: String| -> Result<Option<Value>, RowsError> {
             let row = self.rows.variable_named(&self.session.id, &variable)?;
             Ok(row.map(|row| row.value.clone()))
@@ -233,7 +238,10 @@ impl Planner<'_> {
         let cursor: Option<Cursor> = parse(value(session::cursor_variable(name))?);
         Ok(cursor.and_then(|it| {
             let after_ms = it.after_ms.max(self.pool.created_ms);
-            Dropped::between(&it.cron, after_ms, self.pool.updated_ms, self.now_ms)
+            let mut times =
+                Dropped::between(&it.cron, after_ms, self.pool.updated_ms, self.now_ms)?;
+            times.first_ms = it.owed_ms.unwrap_or(times.first_ms);
+            Some(times)
         }))
     }
 
@@ -250,6 +258,9 @@ impl Planner<'_> {
         let mut cursor = stored.clone();
         // Nothing plans for a removed pool, so its cursors are unchanged when it returns.
         cursor.after_ms = cursor.after_ms.max(self.pool.created_ms);
+        cursor
+            .owed_ms
+            .take_if(|due_ms| is_paused || *due_ms <= self.pool.created_ms);
         let last_run = match snakepit_machine::check_job_name(&cursor.last_job) {
             Ok(()) => self.rows.job(&self.session.id, &cursor.last_job)?,
             Err(_) => None,
@@ -263,7 +274,11 @@ impl Planner<'_> {
         }
         let must_wait = cursor.last_state == Cursor::OPEN || self.rows.pauses()?.all;
         let (mut submit, mut dropped) = (Vec::new(), None);
-        if (is_paused || !must_wait)
+        if let Some(due_ms) = cursor.owed_ms.take_if(|_| !must_wait) {
+            let run = self.run(name, schedule, due_ms)?;
+            (cursor.last_job, cursor.last_state) = (run.name.clone(), Cursor::OPEN.into());
+            submit.push(run);
+        } else if (is_paused || !must_wait)
             && cursor.next_ms <= self.now_ms
             && let Some(due_ms) = cron::last_run_ms(&cursor.cron, cursor.after_ms, self.now_ms)
         {
@@ -350,7 +365,8 @@ pub(crate) fn parse<T: DeserializeOwned>(value: Option<Value>) -> Option<T> {
 
 fn set_cursor(schedule: &str, mut cursor: Cursor) -> VariableChange {
     cursor.version += 1;
-    cursor.next_ms = cron::next_run_ms(&cursor.cron, cursor.after_ms).unwrap_or(u64::MAX);
+    let next_ms = cron::next_run_ms(&cursor.cron, cursor.after_ms).unwrap_or(u64::MAX);
+    cursor.next_ms = cursor.owed_ms.unwrap_or(next_ms);
     set(
         session::cursor_variable(schedule),
         Value::Map(json!(cursor).to_string()),

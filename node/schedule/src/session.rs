@@ -31,8 +31,11 @@ pub struct Cursor {
     pub cron: String,
     /// Only later due times can still run.
     pub after_ms: u64,
-    /// The first of those times. Storing it saves parsing the expression and its time zone at every tick.
+    /// `owed_ms`, or else the first of those times. Storing it saves parsing the expression and its time zone at every tick.
     pub next_ms: u64,
+    /// A time of an earlier expression that was due when the schedule changed. It runs first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owed_ms: Option<u64>,
     /// The name of the last run; empty if there was none.
     pub last_job: String,
     /// [`Self::OPEN`], or the state in which that run has ended. It outlasts the job's retention.

@@ -245,16 +245,33 @@ fn collapsed_times_are_reported_once_and_kept_for_a_day() {
 }
 
 #[test]
-fn a_change_or_removal_reports_the_time_that_was_waiting() {
-    for schedules in [&[("a", "pay", "0,30 * * * *")][..], &[]] {
+fn a_change_keeps_the_run_that_was_waiting() {
+    for cron in ["0,30 * * * *", "30 * * * *"] {
         let mut cluster = Cluster::with(&[HOURLY]);
         cluster.after(60);
-        cluster.after(70);
-        cluster.deploy(schedules);
-        assert_eq!(cluster.after(0), NONE);
+        cluster.after(130);
+        cluster.deploy(&[("a", "pay", "45 * * * *")]);
+        assert_eq!(cluster.after(1), NONE);
+        cluster.deploy(&[("a", "pay", cron)]);
+        assert_eq!(cluster.after(20), NONE);
+        assert_eq!(cluster.overdue(), [31]);
+        for run in ["a-0300", "a-0330"] {
+            cluster.fail_runs();
+            assert_eq!(cluster.after(0), [run]);
+        }
         assert_eq!(cluster.dropped, ["a: the run that was due on 02:00"]);
-        assert_eq!(cluster.cursor().dropped.is_some(), !schedules.is_empty());
     }
+}
+
+#[test]
+fn a_removal_reports_the_time_that_was_waiting() {
+    let mut cluster = Cluster::with(&[HOURLY]);
+    cluster.after(60);
+    cluster.after(70);
+    cluster.deploy(&[]);
+    assert_eq!(cluster.after(0), NONE);
+    assert_eq!(cluster.dropped, ["a: the run that was due on 02:00"]);
+    assert_eq!(cluster.cursor().dropped, None);
 }
 
 #[test]

@@ -76,6 +76,11 @@ pub trait JobRows: Rows {
                 .is_some())
     }
 
+    /// See [`RowKey::SafeRuns`].
+    fn has_safe_runs(&self, job: &JobRow) -> Result<bool, RowsError> {
+        Ok(!job.cron.is_empty() && self.get(&RowKey::SafeRuns(job.submitted))?.is_some())
+    }
+
     /// The numbers of open jobs of a tool.
     fn tool_jobs(&self, tool: &str) -> Result<ToolJobsRow, RowsError> {
         Ok(read!(self, ToolJobs, RowKey::ToolJobs(tool.to_owned())).unwrap_or_default())
@@ -177,7 +182,9 @@ pub trait JobRows: Rows {
             JobPlace::Awaiting { jobs } => Some(JobWait::Jobs(jobs)),
             JobPlace::Timer { wake_ms } if wake_ms == job.due_ms => Some(JobWait::Time(wake_ms)),
             JobPlace::Timer { wake_ms } => Some(JobWait::NextAttempt(wake_ms)),
-            JobPlace::Variable { .. } => Some(JobWait::Variable),
+            JobPlace::Variable { .. } => Some(JobWait::variable(
+                job.ending.as_ref().map_or("", |ending| &ending.reason),
+            )),
             JobPlace::Suspended { .. } | JobPlace::Blocked { .. } => {
                 let ending = job.ending.as_ref();
                 ending.map(|ending| JobWait::Workflow(ending.reason.clone()))
@@ -205,12 +212,24 @@ pub enum JobWait {
     NextAttempt(u64),
     /// A write to a variable. Its name often comes from the job's arguments, so not everybody may see it.
     Variable,
+    /// The same, after the job has skipped a write that an earlier job had consumed.
+    NewWrite,
     /// Whatever a workflow gave as the reason for ending its attempt.
     Workflow(String),
     /// Its turn. The job with this name has the turn now.
     Turn(String),
     /// The end of the pause of all nodes, which has this reason.
     Paused(String),
+}
+
+impl JobWait {
+    /// The wait for a variable, given the reason with which an attempt has ended.
+    pub(crate) fn variable(reason: &str) -> Self {
+        match reason == Self::NewWrite.to_string() {
+            true => Self::NewWrite,
+            false => Self::Variable,
+        }
+    }
 }
 
 impl fmt::Display for JobWait {
@@ -221,6 +240,11 @@ impl fmt::Display for JobWait {
             Self::Time(_) => write!(out, "waits for its time"),
             Self::NextAttempt(_) => write!(out, "waits before its next attempt"),
             Self::Variable => write!(out, "waits for a variable"),
+            // Stored attempts and their decisions depend on this text.
+            Self::NewWrite => write!(
+                out,
+                "waits for a variable, and has skipped a write that an earlier job consumed; hint: for a flag that many jobs wait for, use wait_for(…, shared=True)"
+            ),
             Self::Workflow(reason) => write!(out, "{reason}"),
             Self::Turn(name) => write!(out, "waits for its turn, which job {name} has now"),
             Self::Paused(reason) if reason.is_empty() => write!(out, "jobs are paused"),

@@ -1,13 +1,17 @@
 //! Cancels and stops open jobs, either by name or, before a session is deleted, all of its jobs. An unknown name is an
 //! error rather than a no-op.
 
+use std::sync::Arc;
+
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
-    Answer, Body, DeleteSession, JOBS_STOPPED_MAX, JobPlace, JobRows as _, Origin, Rejection,
-    RejectionKind, StopJobs, StopOutcome, StoppedJob, check_job_name,
+    Answer, Body, CHILDREN_STOPPED_MAX, CancelWithChildren, DeleteSession, JOBS_STOPPED_MAX,
+    JobPlace, JobRow, JobRows as _, JobState, Origin, Rejection, RejectionKind, StopJobs,
+    StopOutcome, StoppedJob, check_job_name,
 };
 
 use super::Jobs;
+use super::awaited_children::IsWorkflow;
 use super::read::live_session;
 use crate::failure::{Failure, request_id_reused};
 use crate::replica::job_effects::job_request_mismatch_error;
@@ -26,6 +30,7 @@ impl Jobs {
         names: Vec<String>,
         submitted: u64,
         outcome: StopOutcome,
+        is_workflow: IsWorkflow<'_>,
     ) -> Result<(u64, Vec<String>), Failure> {
         if !(1..=NAMES_MAX).contains(&names.len()) {
             return Err(Failure::Invalid(format!(
@@ -58,11 +63,18 @@ impl Jobs {
             let earlier_answer = self.replica.stored_answer(context, session_id).await?;
             earlier_answer.ok_or(not_found)?;
         }
-        let body = Body::StopJobs(StopJobs {
+        let body = StopJobs {
             outcome,
             ..cancel_command(session_id, requested_names.clone(), submitted, reason)
-        });
-        match self.replica.propose(context, body).await? {
+        };
+        let answer = match outcome {
+            StopOutcome::Cancelled => {
+                let origin = (*context.origin).clone();
+                Box::pin(self.propose_cancel(context, origin, body, is_workflow)).await?
+            }
+            _ => self.replica.propose(context, Body::StopJobs(body)).await?,
+        };
+        match answer {
             (index, Answer::JobsStopped { names }) => {
                 match names.iter().find(|name| !requested_names.contains(name)) {
                     Some(unrequested_name) => Err(job_request_mismatch_error(unrequested_name)),
@@ -73,11 +85,76 @@ impl Jobs {
         }
     }
 
+    /// Cancels jobs together with the children that they await.
+    async fn propose_cancel(
+        &self,
+        context: &RequestContext,
+        origin: Origin,
+        cancel: StopJobs,
+        is_workflow: IsWorkflow<'_>,
+    ) -> Result<(u64, Answer), Failure> {
+        let replica = &self.replica;
+        let workflows = self.workflows_in(&cancel, JobState::is_open).await?;
+        let mut children = self.awaited_children(&workflows, is_workflow).await?;
+        let mut rest = children.split_off(children.len().min(CHILDREN_STOPPED_MAX));
+        let command = |cancel, children: Vec<_>| match children.is_empty() {
+            true => Body::StopJobs(cancel),
+            false => Body::CancelWithChildren(CancelWithChildren { cancel, children }),
+        };
+        let body = command(cancel.clone(), children);
+        let (index, answer) = replica.propose_with_origin(context, origin, body).await?;
+
+        // A workflow may have begun to await other children between the search and its end.
+        let mut ended = cancel;
+        if let Answer::JobsStopped { names } = &answer {
+            ended.jobs.retain(|job| names.contains(&job.name));
+        }
+        replica.wait_until_applied(context, index).await?;
+        let is_cancelled = |state| state == JobState::Cancelled;
+        let workflows = self.workflows_in(&ended, is_cancelled).await?;
+        rest.extend(self.awaited_children(&workflows, is_workflow).await?);
+        ended.jobs.clear();
+        for children in rest.chunks(CHILDREN_STOPPED_MAX) {
+            let origin = Origin {
+                principal: context.origin.principal.clone(),
+                node: context.origin.node,
+                ..Origin::default()
+            };
+            let body = command(ended.clone(), children.to_vec());
+            replica.propose_with_origin(context, origin, body).await?;
+        }
+        Ok((index, answer))
+    }
+
+    /// The jobs of a command that have a journal, and are in such a state.
+    async fn workflows_in(
+        &self,
+        command: &StopJobs,
+        has_state: fn(JobState) -> bool,
+    ) -> Result<Vec<Arc<JobRow>>, Failure> {
+        let command = command.clone();
+        let read = self.replica.read_view(move |_, rows| {
+            let mut workflows = Vec::new();
+            for entry in &command.jobs {
+                if let Some(job) = rows.job(&command.session_id, &entry.name)?
+                    && [0, job.submitted].contains(&entry.submitted)
+                    && has_state(job.state())
+                    && rows.workflow_of(&job)?.is_some()
+                {
+                    workflows.push(job);
+                }
+            }
+            Ok(workflows)
+        });
+        read.await
+    }
+
     /// Deletes a session. If open jobs block the deletion, cancels them and tries again.
     pub(crate) async fn delete_session(
         &self,
         context: &RequestContext,
         body: DeleteSession,
+        is_workflow: IsWorkflow<'_>,
     ) -> Result<(u64, Answer), Failure> {
         let mut has_cancelled = false;
         let failure = loop {
@@ -88,7 +165,9 @@ impl Jobs {
                 result => return result,
             }
             has_cancelled = true;
-            if let Err(failure) = Box::pin(self.cancel_all(context, &body.session_id)).await {
+            if let Err(failure) =
+                Box::pin(self.cancel_all(context, &body.session_id, is_workflow)).await
+            {
                 break failure;
             }
         };
@@ -102,7 +181,12 @@ impl Jobs {
     }
 
     /// Cancels a session's open jobs in batches, within the request's deadline.
-    async fn cancel_all(&self, context: &RequestContext, session_id: &str) -> Result<(), Failure> {
+    async fn cancel_all(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        is_workflow: IsWorkflow<'_>,
+    ) -> Result<(), Failure> {
         self.replica.catch_up_for(context).await?;
         // The client's request id is reserved for the deletion.
         let origin = Origin {
@@ -121,8 +205,7 @@ impl Jobs {
                     break;
                 };
                 let body = cancel_command(session_id, names, 0, "its session was deleted".into());
-                self.replica
-                    .propose_with_origin(context, origin.clone(), Body::StopJobs(body))
+                self.propose_cancel(context, origin.clone(), body, is_workflow)
                     .await?;
                 after = last;
             }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use snakepit_client::idempotency::stable_hash as hash;
 use snakepit_keys::Key;
-use snakepit_machine::{JobRows as _, Replace, SubmitJob, attempt_of};
+use snakepit_machine::{JobRows as _, PARENT, Replace, SubmitJob, attempt_of};
 
 use super::Jobs;
 use crate::failure::Failure;
 use crate::request::RequestContext;
 
 impl Jobs {
-    /// Replaces the new jobs' random keys with derived ones, if the request comes from a job attempt.
+    /// If the request comes from a job attempt, replaces the new jobs' random keys with derived ones, and records their parent.
     pub(super) async fn derive_keys(
         &self,
         context: &RequestContext,
@@ -34,7 +34,22 @@ impl Jobs {
         // An atomic tool's final commit comes from the node, not from the tool call.
         let commits_with_parent = context.call.is_none() && attempt == call_id;
         let sealing_key = self.replica.session_key(context, session_id).await?;
-        let parent_key = parent.idempotency_key();
+        let mut parent_key = parent.idempotency_key();
+        // Parents that began before version 18 may have submitted with their earlier keys already.
+        if let Some(first_submit) = self.first_submit(&parent).await? {
+            for job in &mut *jobs {
+                job.metadata.insert(PARENT.into(), first_submit.to_string());
+            }
+            // A name is unique only in its session. Where a job without a session is stored depends on who retries its parent.
+            let target = jobs
+                .iter()
+                .all(|job| !job.without_session)
+                .then_some(session_id);
+            if target != (!parent.without_session).then_some(&*parent.session_id) {
+                let target = target.unwrap_or_default();
+                parent_key = hash(&[b"session", parent_key.as_bytes(), target.as_bytes()]);
+            }
+        }
         derive(
             &parent_key,
             commits_with_parent,

@@ -7,12 +7,14 @@
 //! |---|---|
 //! | `submit` | Validates and proposes new jobs |
 //! | `arguments` | Checks arguments against a tool's parameters |
+//! | `keywords` | Refuses a keyword that is both an option and an argument |
 //! | `keys` | Derives the idempotency keys of child jobs |
 //! | `permissions` | Decides who owns a job, and who may read its values |
 //! | `read`, `list` | Read jobs from their rows and events |
 //! | `past` | Rebuilds jobs from the event log when their rows are gone |
 //! | `wait`, `follow` | Wait for a job to finish or change |
-//! | `cancel` | Cancels and stops jobs |
+//! | `cancel`, `awaited_children` | Cancel and stop jobs, and find the children that a cancel reaches |
+//! | `first_submit` | Tells whether a job follows the current rules, or those with which it began |
 //! | `resubmit` | Submits a failed job again on request; automatic retries are in `runner::retry` |
 //! | `steps` | Stores and reads the results of steps |
 //! | `timeline` | Lists the steps that a job has stored |
@@ -20,17 +22,22 @@
 //! | `operations` | Describes a journal for people |
 //! | `outline` | Finds where a retry cuts a journal, and what would repeat |
 //! | `risks`, `parents` | Find what a retry could get wrong, in the job and in the workflows above it |
+//! | `child_retries` | Finds the failed children that a workflow's retry includes |
 //! | `superseded` | Finds the later job that makes a retry obsolete |
 //! | `read_rules` | Hides the values of steps from those who may not read the session's variables |
 //! | `check_input` | Loads an open job for the check of a release |
 //! | `workflows` | Journals, waits and questions |
 
 pub(crate) mod arguments;
+mod awaited_children;
 mod cancel;
 mod check_input;
+mod child_retries;
 mod entry;
+mod first_submit;
 mod follow;
 mod keys;
+pub(crate) mod keywords;
 mod list;
 mod operations;
 mod outline;
@@ -58,9 +65,11 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::arguments::Parameters;
 pub(crate) use self::check_input::CheckInput;
+pub(crate) use self::first_submit::first_submit;
 pub(crate) use self::follow::FollowedJob;
 pub(crate) use self::past::{job_events, row_after_event};
 pub(crate) use self::read::{job_with_reason, raised_reason};
+pub(crate) use self::risks::CurrentTools;
 pub(crate) use self::submit::{
     REPLAY_METADATA_KEY, ResolvedSubmit, STREAMED_KEY, Serial, add_job_id_to_error, call_to_submit,
     check_arguments_size,

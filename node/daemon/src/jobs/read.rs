@@ -10,7 +10,7 @@ use snakepit_keys::Key;
 use snakepit_machine::wording::split_hint;
 use snakepit_machine::{
     JobEnding, JobPlace, JobRow, JobRows as _, JobState, JobWait, Payload, Postponement, Rejection,
-    RejectionKind, Rows, RowsError, RowsExt as _, SERIAL_GUESS, SessionRow, attempt_node, stored,
+    RejectionKind, Rows, RowsError, RowsExt as _, SessionRow, attempt_node, is_mark, stored,
 };
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_proto::session::{GetJobRequest, Job, JobAttempt, Submit};
@@ -96,7 +96,7 @@ fn replayed_reason(last_reason: &str) -> String {
     let reason = split_hint(last_reason).0;
     let (cause, step) = reason.split_at(reason.find(STEP_PREFIX).unwrap_or(reason.len()));
     format!(
-        "{cause}, and the retry has only replayed its journal{step}; hint: rerun a step with `snakepit job retry --from STEP --skip-risky`"
+        "{cause}, and the retry has only replayed its journal{step}; hint: rerun a step with `snakepit job retry --from STEP`"
     )
 }
 
@@ -127,10 +127,11 @@ pub(crate) fn job_with_reason(
 /// Names the variable that a job is waiting for, if any. Only for callers who may see the job's values.
 pub(super) fn name_awaited_variable(row: &JobRow, job: &mut Job) {
     if let JobPlace::Variable { name, by, .. } = &row.place {
-        job.reason = match by.as_str() {
-            "*" => format!("waits for variable {name}"),
-            by => format!("waits for variable {name} from {by}"),
+        let variable = match by.as_str() {
+            "*" => format!("variable {name}"),
+            by => format!("variable {name} from {by}"),
         };
+        job.reason = job.reason.replacen("a variable", &variable, 1);
     }
 }
 
@@ -411,7 +412,7 @@ impl Jobs {
         let metadata = submitted.metadata.clone().into_iter();
         request
             .metadata
-            .extend(metadata.filter(|(key, _)| key != SERIAL_GUESS));
+            .extend(metadata.filter(|(key, _)| !is_mark(key)));
         if !submitted.without_session {
             session_id.clone_into(&mut request.session_id);
         }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use snakepit_machine::{
-    AttemptRow, Body, JobRows as _, OPEN_EPOCH, Payload, PutStep, Rejection, attempt_of,
+    AttemptRow, Body, JobRows as _, OPEN_EPOCH, Payload, PutSignalStep, PutStep, Rejection,
+    SAFE_DEFAULTS_SINCE, attempt_of,
 };
 use snakepit_proto::session::{PutStepRequest, StepResult};
 
@@ -61,12 +62,23 @@ impl Jobs {
         context
             .granted_jobs_session
             .get_or_init(|| session_id.clone());
-        let body = Body::PutStep(PutStep {
+        let step = PutStep {
             session_id,
             step: request.step,
             digest: request.digest.into(),
             result: request.result.unwrap_or_default().encode_to_vec(),
-        });
+        };
+        let body = match request.consumed {
+            Some(signal) if self.replica.machine_version() >= SAFE_DEFAULTS_SINCE => {
+                Body::PutSignalStep(PutSignalStep {
+                    step,
+                    variable: signal.variable,
+                    by: signal.by,
+                    position: signal.position,
+                })
+            }
+            _ => Body::PutStep(step),
+        };
         // This saves asking the leader for the commit index afterwards.
         let _demand = self.replica.group.applied_index().follow();
         let (index, existed) = self

@@ -70,7 +70,10 @@ impl JobEffect {
         match body {
             Body::CommitJobs(body) => body.submit.iter().map(Self::from_submit).collect(),
             Body::CutJournal(body) => vec![Self::retry(&body.name, 0)],
-            Body::StopJobs(body) => Vec::from_iter(body.jobs.iter().map(|job| Self {
+            Body::StopJobs(body)
+            | Body::CancelWithChildren(snakepit_machine::CancelWithChildren {
+                cancel: body, ..
+            }) => Vec::from_iter(body.jobs.iter().map(|job| Self {
                 change: match body.outcome {
                     snakepit_machine::StopOutcome::Requested => (job.name.clone(), Action::Stop),
                     _ => (job.name.clone(), Action::Cancel),

@@ -7,13 +7,11 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use snakepit_keys::{Key, KeyId};
 use snakepit_machine::{
     Body, EndCall, ImportedProgram, ImportedVariable, Rejection, RejectionKind, Replace,
     RowsExt as _, SEALED_PREFIX, Sealed, SetVariable, StartCall, SubmitJob, Value, VariableRow,
-    types,
 };
 use snakepit_proto::events;
 
@@ -177,8 +175,6 @@ impl Replica {
             Body::SetVariables(mut body) => {
                 let is_only_update = body.updates.len() == 1;
                 for update in &mut body.updates {
-                    self.coerce_to_current_type(context, &session_id, update)
-                        .await?;
                     let row = self
                         .state
                         .rows()
@@ -219,10 +215,12 @@ impl Replica {
                 Body::PutChunks(body)
             }
             Body::PutStep(mut body) => {
-                body.digest = key.digest(&body.digest);
-                let aad = step_aad(&session_id, &body.digest);
-                body.result = seal_bytes(&key, &aad, &body.result);
+                seal_step(&key, &mut body);
                 Body::PutStep(body)
+            }
+            Body::PutSignalStep(mut body) => {
+                seal_step(&key, &mut body.step);
+                Body::PutSignalStep(body)
             }
             _ => {
                 return Err(Failure::Refused(
@@ -230,49 +228,6 @@ impl Replica {
                 ));
             }
         })
-    }
-
-    /// Converts an untyped variable's new value to the type of its current one, if possible. For unsealed sessions, the
-    /// state machine does this.
-    async fn coerce_to_current_type(
-        &self,
-        context: &RequestContext,
-        session_id: &str,
-        update: &mut SetVariable,
-    ) -> Result<(), Failure> {
-        let Ok(
-            value @ (Value::Float(_) | Value::Integer(_) | Value::Boolean(_) | Value::String(_)),
-        ) = &mut update.value
-        else {
-            return Ok(());
-        };
-        let untyped_row = || {
-            let row = self.state.rows().variable(session_id, &update.identifier);
-            row.map(|row| row.filter(|row| row.type_name == types::ANY))
-        };
-        // Long strings are never converted.
-        if matches!(value, Value::String(text) if text.len() > 64) || untyped_row()?.is_none() {
-            return Ok(());
-        }
-        let convert_value = || {
-            let Some(row) = untyped_row()? else {
-                return Ok(value.clone());
-            };
-            let current_value = self
-                .decryptor()
-                .open(&variable_aad(session_id, &row.name), &row.value)?;
-            Ok::<_, Failure>(types::like(&current_value, value.clone()))
-        };
-        // The conversion must see the caller's own last write, so wait for the last sealed write through this node. A
-        // full barrier would slow down every write to an untyped variable.
-        let last_write_index = self.last_sealed_write.load(Ordering::Relaxed);
-        self.wait_until_applied(context, last_write_index).await?;
-        if convert_value()? != *value {
-            // Never convert based on a stale value: catch up, and decide again.
-            self.catch_up_for(context).await?;
-            *value = convert_value()?;
-        }
-        Ok(())
     }
 
     /// Decrypts a rollback's value so that it can be validated. Other commands are returned unchanged.
@@ -431,6 +386,12 @@ pub(crate) fn arguments_aad(session_id: &str, name: &str) -> String {
 /// The associated data for a step's result. It can't collide with a job id, because job names don't contain `@`.
 pub(crate) fn step_aad(session_id: &str, digest: &[u8]) -> String {
     format!("@{}@{session_id}", blake3::hash(digest).to_hex())
+}
+
+fn seal_step(key: &Key, step: &mut snakepit_machine::PutStep) {
+    step.digest = key.digest(&step.digest);
+    let aad = step_aad(&step.session_id, &step.digest);
+    step.result = seal_bytes(key, &aad, &step.result);
 }
 
 /// The associated data for the journal entries and answers of a workflow.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_machine::wording::{with_suspect_group, without_hint};
-use snakepit_machine::{Event, JobRow, JobRows as _, OPEN_EPOCH, Payload, RowsExt as _};
+use snakepit_machine::{Event, JobRow, JobRows as _, OPEN_EPOCH, Payload, Rejection, RowsExt as _};
 use snakepit_pool::{CallError, JobAttempt, PoolKind, Reservation, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::values::any_from_json;
@@ -24,11 +24,11 @@ use super::outcome::{AttemptOutcome, result_bytes};
 use super::retry::{QUICK_REQUEUES_MAX, lost_attempt};
 use super::{JobExecutor, is_workflow};
 use crate::failure::{Failure, invalid_data};
+use crate::jobs::keywords::{UNCHECKED_KEY, clash_message, find_clash};
 use crate::jobs::{REPLAY_METADATA_KEY, STREAMED_KEY};
 use crate::replica::events::{cached_event_at, event_at};
 use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
-use crate::telemetry::warnings;
 use crate::tools::supports_prefetch;
 use crate::transactions::PREFETCH_CONFLICTS_MAX;
 
@@ -77,8 +77,10 @@ impl JobExecutor {
         let (mut call, uses_prefetch, yields) =
             call.map_err(|failure| stop_for_unreadable_arguments(self.replica.id(), failure))?;
         let emits = is_workflow(reservation.provider());
-        let items = self.items.begin(&call, attempt.runs, yields, emits);
-        let is_streamed = call.request.metadata.remove(STREAMED_KEY).is_some();
+        let is_streamed = call.request.metadata.contains_key(STREAMED_KEY);
+        let items = self
+            .items
+            .begin(&call, attempt.runs, yields || is_streamed, emits);
         let mut permit = None;
         if uses_prefetch {
             if attempt.job.may_start_late() && self.transactions.queues.is_queued(&call) {
@@ -237,6 +239,7 @@ impl JobExecutor {
             record_wait(started.waited_ms);
         }
         let mut request = self.load_request(row).await?;
+        let safe_defaults = self.transactions.jobs.has_safe_defaults(row).await?;
         let mut optional_arguments = std::mem::take(&mut request.parameters_if_declared);
         let tool = reservation.provider();
         let (uses_prefetch, yields) = (
@@ -244,8 +247,13 @@ impl JobExecutor {
             tool.spec.is_some_and(ToolSpec::yields),
         );
         let parameters = tool.spec.iter().flat_map(|spec| &spec.parameters);
+        if request.metadata.remove(UNCHECKED_KEY).is_some()
+            && row.attempts <= 1
+            && let Some(name) = tool.spec.and_then(|it| find_clash(it, &optional_arguments))
+        {
+            return Err(Rejection::invalid(clash_message(&row.tool, &name)).into());
+        }
         for (name, value) in parameters.filter_map(|it| optional_arguments.remove_entry(&it.name)) {
-            warnings::warn_shared_option(&row.tool, &name);
             request.parameters.entry(name).or_insert(value);
         }
         // Ignore an invalid correlation id, which would otherwise block the job forever.
@@ -267,6 +275,7 @@ impl JobExecutor {
             now_ms: self.replica.group.now_ms(),
             has_journal,
             may_wait_in_slot,
+            safe_defaults,
             // The previous run of this attempt isn't fenced, so its last step may still commit.
             stored_steps: u32::try_from(stored_steps)
                 .ok()
@@ -317,7 +326,7 @@ impl JobExecutor {
 /// Decides what happens to an attempt whose arguments this node can't load.
 fn stop_for_unreadable_arguments(node: u64, failure: Failure) -> Stop {
     match failure {
-        // The session's key has been erased.
+        // The session's key has been erased, or a keyword clashes.
         Failure::Rejected(rejection) => Stop::Failed(rejection.to_string()),
         // No reachable node has the key.
         Failure::Unavailable(reason) => Stop::Blocked(reason),

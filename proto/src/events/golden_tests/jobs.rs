@@ -56,6 +56,7 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         next_ms: LATER_MS + 86_400_000,
         waited_ms: 300,
         paced_until_us: 0,
+        safe_defaults: false,
     });
     let postponed = Payload::JobPostponed(stored::JobPostponed {
         name: name(),
@@ -116,6 +117,7 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         step: "ask".into(),
         digest: vec![1; 32],
         result: b"result".to_vec(),
+        ..Default::default()
     });
     vec![
         ("u", "", submit, None),

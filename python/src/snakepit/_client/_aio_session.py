@@ -419,6 +419,7 @@ class AsyncSession(AsyncSessionBase):
         timeout_s: float | timedelta,
         by: str = "*",
         default: Any = variables.NO_DEFAULT,
+        shared: bool = False,
     ) -> Any:
         """Suspend the current job until somebody sets a variable, and return the value.
 
@@ -426,13 +427,16 @@ class AsyncSession(AsyncSessionBase):
         even if it was written before this call. After `timeout_s`, this returns `default`. If you omit that,
         it raises TimeoutError, which fails the job without retries.
 
+        A job skips the writes that other jobs had consumed before it was submitted, so a second order doesn't
+        get the first one's payment. For a flag that many jobs wait for, pass `shared=True`.
+
         A suspended job holds no worker. When it wakes, its function runs again from the start, so put
         earlier side effects into steps. Raises Refused outside a job.
 
         In a workflow, each wait consumes one write, oldest first. There, you can also pass a list of this
         session's jobs, to wait until all of them have finished and get the list back.
         """
-        return await self._sender.run(jobs.wait_for(self._scope, name, by, timeout_s, default))
+        return await self._sender.run(jobs.wait_for(self._scope, name, by, timeout_s, default, shared=shared))
 
     async def ask(
         self,
@@ -575,6 +579,10 @@ class AsyncSession(AsyncSessionBase):
         """Reset the session's TTL. Returns False if the session no longer exists."""
         return await self._sender.send(sessions.touch(self._scope))
 
+    async def set_ttl(self, ttl_s: int | None) -> None:
+        """Let the session expire `ttl_s` seconds after its last use, counted from now, or never with None."""
+        await self._sender.run(sessions.set_ttl(self._scope, ttl_s))
+
     async def export(self) -> Document:
         """Export a consistent snapshot of the session as a JSON document.
 
@@ -587,17 +595,13 @@ class AsyncSession(AsyncSessionBase):
         parts = self._sender.transport.stream(call.method, call.request, timeout_s=self._sender.timeout_s)
         return exchange.join([part async for part in parts])
 
-    async def close(self, *, force: bool = False) -> bool:
+    async def delete_session(self, *, force: bool = True) -> bool:
         """Delete the session and everything in it. Returns False if it did not exist.
 
-        Unfinished jobs are cancelled. Raises Refused if another client holds a lock on one of the session's
-        variables, unless you pass `force`.
+        Unfinished jobs are cancelled. With `force=False`, raises Refused if another client holds a lock on
+        one of the session's variables.
         """
         return await self._sender.send(sessions.close(self._scope, force=force))
-
-    async def delete_session(self) -> bool:
-        """The same as `close` with `force`."""
-        return await self.close(force=True)
 
     async def _pairs(self) -> AsyncIterator[tuple[str, Any]]:
         async for variable in self.iter_variables():

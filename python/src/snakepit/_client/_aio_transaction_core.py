@@ -61,10 +61,17 @@ class AsyncTransactionCore:
         return await self._read(self._draft.peek(name, default))
 
     async def wait_for(
-        self, name: str, *, timeout_s: float | timedelta, by: str = "*", default: Any = NO_DEFAULT
+        self,
+        name: str,
+        *,
+        timeout_s: float | timedelta,
+        by: str = "*",
+        default: Any = NO_DEFAULT,
+        shared: bool = False,
     ) -> Any:
         """Like `Session.wait_for`. It reads outside the transaction, and suspending discards the changes."""
-        return await self._sender.run(jobs.wait_for(self._draft.scope, name, by, timeout_s, default))
+        wait = jobs.wait_for(self._draft.scope, name, by, timeout_s, default, shared=shared)
+        return await self._sender.run(wait)
 
     @_signatures.AsyncTransactionSubmit
     def submit(

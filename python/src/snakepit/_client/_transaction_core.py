@@ -62,10 +62,17 @@ class TransactionCore:
         return self._read(self._draft.peek(name, default))
 
     def wait_for(
-        self, name: str, *, timeout_s: float | timedelta, by: str = "*", default: Any = NO_DEFAULT
+        self,
+        name: str,
+        *,
+        timeout_s: float | timedelta,
+        by: str = "*",
+        default: Any = NO_DEFAULT,
+        shared: bool = False,
     ) -> Any:
         """Like `Session.wait_for`. It reads outside the transaction, and suspending discards the changes."""
-        return self._sender.run(jobs.wait_for(self._draft.scope, name, by, timeout_s, default))
+        wait = jobs.wait_for(self._draft.scope, name, by, timeout_s, default, shared=shared)
+        return self._sender.run(wait)
 
     @_signatures.TransactionSubmit
     def submit(

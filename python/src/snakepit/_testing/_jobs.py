@@ -14,14 +14,16 @@ from typing import Any, Final
 
 from snakepit import errors
 from snakepit._client._ops import jobs as ops
+from snakepit._client._ops.retries import refusal
 from snakepit._client._ops.submits import OWN_SESSIONS, random_name
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit._running import StopRequest, current
-from snakepit._testing import _risks, _support
+from snakepit._signals import SKIPPED
+from snakepit._testing import _child_retries, _risks, _support
 from snakepit._testing._access import matches
-from snakepit._testing._arguments import check_arguments
+from snakepit._testing._arguments import check_arguments, check_keywords
 from snakepit._testing._call_keys import identity
 from snakepit._testing._job_streams import JobStream
 from snakepit._testing._journals import Journal, may_answer
@@ -101,10 +103,16 @@ class Jobs:
         if isinstance(request, sessions.LoadJournalRequest):
             return self._workflows.load(job, (self._find_tool(job.submit.tool) or pb.ToolSpec()).durable)
         if isinstance(request, sessions.PollWaitsRequest):
-            return self._workflows.poll(job, request.waits)
+            return self._workflows.poll(job, request)
         job.check_own_name(request.commit, ends_job=False)
         changed = self._answer(request.commit, cause).changed if request.HasField("commit") else {}
         return self._workflows.append(job, request, changed)
+
+    def answer_step(self, job: Stored, request: sessions.GetStepRequest | sessions.PutStepRequest) -> Any:
+        """The response to a running job's request about a step. Hold the lock."""
+        if isinstance(request, sessions.PutStepRequest) and request.HasField("consumed"):
+            self._workflows.consume(request.consumed.position)
+        return job.answer_step(request)
 
     def _answer(self, request: Any, cause: pb.ChangeCause) -> Any:
         with self._lock:
@@ -123,8 +131,7 @@ class Jobs:
                 case sessions.CancelJobsRequest():
                     found = [self._find(request.session_id, name) for name in request.names]
                     found = [job for job in found if job.is_at(request.position)]
-                    cancelled = [job.shown.name for job in found if self._cancel(job, "")]
-                    return sessions.CancelJobsResponse(cancelled=cancelled)
+                    return sessions.CancelJobsResponse(cancelled=self._cancel_with_children(found, ""))
                 case sessions.StopJobRequest():
                     job = self._find(request.session_id, request.name)
                     return sessions.StopJobResponse(stopped=job.is_at(request.position) and self._stop(job))
@@ -147,7 +154,9 @@ class Jobs:
             job = self._find(request.session_id, request.name)
             start = self._workflows.find_entry(job, request.from_step) if request.from_step else 0
             self._give_turns()
-            risks = _risks.find(self._jobs, job, start)
+            if not start:
+                _check_can_retry(job, self._show(job).state)
+            risks = [*_child_retries.find(self._jobs, job, start)[1], *_risks.find(self._jobs, job, start)]
             return sessions.RetryPlan(from_entry=start, risks=risks, risks_checked=True)
 
     def stream(self, request: sessions.StreamJobRequest, *, is_call: bool = False) -> JobStream:
@@ -177,8 +186,10 @@ class Jobs:
     def delete_all(self, session_id: str) -> None:
         """Cancel and forget the jobs of a session that is deleted."""
         with self._lock:
-            for key in [key for key in self._jobs if key[0] == session_id]:
-                self._cancel(self._jobs.pop(key), "its session was deleted")
+            keys = [key for key in self._jobs if key[0] == session_id]
+            self._cancel_with_children([self._jobs[key] for key in keys], "its session was deleted")
+            for key in keys:
+                del self._jobs[key]
 
     def commit(self, request: sessions.CommitRequest, cause: pb.ChangeCause) -> sessions.CommitJobsResponse:
         """Write changes and jobs, whatever arguments these have. Hold the lock."""
@@ -203,6 +214,8 @@ class Jobs:
         for submit in request.submits:
             self._pool.check_name(submit.pool)
             spec = self._find_tool(submit.tool)
+            if spec is not None:
+                check_keywords(submit.parameters_if_declared, spec)
             if spec is not None and not submit.pool:
                 check_arguments(submit, spec, has_session=bool(request.session_id))
 
@@ -277,14 +290,14 @@ class Jobs:
         job.is_repeatable = _is_repeatable(submit, spec)
         return job
 
-    def _stop(self, job: Stored) -> bool:
+    def _stop(self, job: Stored, reason: str = "it was stopped") -> bool:
         if job.is_open and job.journal.entries:
             self._workflows.stop(job)
         elif job.shown.state == "running":
             job.shown.stopped, job.shown.reason = True, "it was asked to stop"
             job.stop_request.set()
         else:
-            return self._cancel(job, "it was stopped")
+            return self._cancel(job, reason)
         return True
 
     def _retry(
@@ -297,17 +310,28 @@ class Jobs:
             if cause.call_id:
                 raise errors.Denied("a tool cannot rerun a job from a step", hint="use a client")
             start = self._workflows.find_entry(job, request.from_step)
-            job = job if job.is_open else self._resubmit(job, cause)
+        else:
+            start = 0
+            _check_can_retry(job, self._show(job).state)
+        self._retry_children(job, start, cause, force=request.force)
+        needs_cut = start or (job.is_open and job.seen is not None and job.journal.has_backoff())
+        job = job if job.is_open else self._resubmit(job, cause)
+        if needs_cut:
             self._workflows.cut(job, start)
-        elif job.shown.state in ("failed", "cancelled"):
-            job = self._resubmit(job, cause)
-        elif job.seen is not None and job.journal.has_backoff():
-            self._workflows.cut(job, 0)
-        elif not job.shown.blocked:
-            hint = "only failed and cancelled jobs can be retried"
-            raise errors.Refused(f"the job {job.id} is {self._show(job).state}", hint=hint)
         job.shown.blocked = False
         job.due_ms = self._now_ms
+
+    def _retry_children(self, job: Stored, start: int, cause: pb.ChangeCause, *, force: bool) -> None:
+        """Resubmit the children that a job's retry includes. Raises Refused if the retry is too risky."""
+        running = (it for it in self._jobs.values() if it.shown.state == "running")
+        if any(it.shown.call_id == cause.call_id and it.journal.entries for it in running):
+            # A workflow knows what it has done, and retries exactly the job that it names.
+            return
+        children, risks = _child_retries.find(self._jobs, job, start)
+        if error := refusal(job.id, [*risks, *_risks.find(self._jobs, job, start)], force=force):
+            raise error
+        for child in reversed(children):
+            self._resubmit(child, cause)
 
     def _resubmit(self, job: Stored, cause: pb.ChangeCause) -> Stored:
         session_id = job.shown.session_id
@@ -320,6 +344,16 @@ class Jobs:
         again.journal = Journal(job.journal.entries, job.journal.retries, job.journal.waits, is_retried=True)
         again.retried = (*job.retried, job.shown.position)
         return again
+
+    def _cancel_with_children(self, jobs: list[Stored], reason: str) -> list[str]:
+        """Returns the names of the jobs that were open."""
+        children = self._workflows.awaited_children(
+            jobs, lambda job: MARK in (self._find_tool(job.submit.tool) or pb.ToolSpec()).metadata
+        )
+        cancelled = [job.shown.name for job in jobs if self._cancel(job, reason)]
+        for child in children:
+            self._stop(child, "a workflow that awaited it was cancelled")
+        return cancelled
 
     def _cancel(self, job: Stored, reason: str) -> bool:
         was_open = job.is_open
@@ -443,7 +477,8 @@ class Jobs:
             if job.shown.blocked or job.seen is not None:
                 return job.shown.reason
             if job.wait.variable:
-                return f"it waits for variable {job.wait.variable}"
+                skipped = f", and {SKIPPED}" if job.wait.has_skipped else ""
+                return f"it waits for variable {job.wait.variable}{skipped}"
             return f"it is due in {(job.due_ms - self._now_ms) / 1000:g} s"
         if awaited := next((other for other in job.awaited if other.is_open), None):
             return f"it waits for the end of {awaited.shown.name}"
@@ -493,6 +528,7 @@ class Jobs:
                 attempt=shown.attempt,
                 due_ms=shown.due_ms,
                 idempotency_key=job.key,
+                safe_defaults=True,
                 now_ms=_real_ms() + self._now_ms,
             )
             rules = (self._find_tool(shown.tool) or pb.ToolSpec()).durable
@@ -567,7 +603,7 @@ class Jobs:
             if not response.success and job.journal.is_retried and job.journal.entries:
                 details = (
                     f", and the retry has only replayed its journal{details}; "
-                    "hint: rerun a step with `snakepit job retry --from STEP --skip-risky`, or with from_step"
+                    "hint: rerun a step with `snakepit job retry --from STEP`, or with from_step"
                 )
             shown.reason += details
             self._end(job, "succeeded" if response.success else "failed")
@@ -584,6 +620,13 @@ class Jobs:
         )
         shown.state, shown.due_ms = "waiting", _real_ms() + job.due_ms
         shown.ClearField("progress")
+
+
+def _check_can_retry(job: Stored, state: str) -> None:
+    has_backoff = job.is_open and job.seen is not None and job.journal.has_backoff()
+    if not (state in ("failed", "cancelled") or has_backoff or job.shown.blocked):
+        hint = "only failed and cancelled jobs can be retried"
+        raise errors.Refused(f"the job {job.id} is {state}", hint=hint)
 
 
 def _is_repeatable(submit: sessions.Submit, spec: pb.ToolSpec) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import json
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -108,6 +109,14 @@ class Journal:
                 kept.append(entry)
         return kept
 
+    def polled_jobs(self) -> list[str]:
+        """The ids of the jobs in other sessions whose results it still waits for."""
+        entries = self.remaining()
+        ended = {entry.start for entry in entries if entry.phase == "end"}
+        polls = (it for it in entries if (it.phase, it.kind, it.operation) == ("start", "step", "result"))
+        states = (json.loads(it.state.partition(b"\n")[0]) for it in polls if it.number not in ended)
+        return [job_id for state in states for job_id in state.get("jobs", ())]
+
     def has_backoff(self) -> bool:
         """Whether a step waits for its next try."""
         return any(JobEntryRecorded.FromString(retry.entry).outcome for retry in self.retries.values())
@@ -166,18 +175,17 @@ def _is_within(name: str, parent: str) -> bool:
     return f"{name}/".startswith(f"{parent}/")
 
 
-def find_signal(
-    session: _commits.Stored, wait: Wait, after: int, job: sessions.Job
-) -> sessions.WaitEvent | None:
-    """The first write after a position. Those of deleted variables count only since the job's submit."""
-    name, [by] = wait.entry.wait.variable, wait.entry.wait.by
+def signals(
+    session: _commits.Stored, name: str, by: str, after: int, since: int
+) -> Iterator[pb.VariableHistoryEntry]:
+    """The writes after a position that can end a wait. A deleted variable counts only after `since`."""
     variable = session.variables.get(name)
     for variable_id, versions in session.history.items():
         if variable_id.rpartition("_")[0] != f"var_{name}":
             continue
         is_current = variable is not None and variable.id == variable_id
         for version in versions:
-            is_new = version.position > (after if is_current else max(after, job.position))
+            is_new = version.position > (after if is_current else max(after, since))
             is_chosen = by == "*" or version.update_type != "rollback"
             if (
                 is_new
@@ -185,18 +193,21 @@ def find_signal(
                 and _access.matches(by, version.cause.principal)
                 and type_name(version.value) != "null"
             ):
-                if variable is not None and not _access.allows(
-                    variable, "read", pb.ChangeCause(principal=job.principal, tool=job.tool)
-                ):
-                    return sessions.WaitEvent(
-                        position=version.position,
-                        refusal=f"the job may not read {name}",
-                        refusal_kind="denied",
-                    )
-                shown = _commits.shown_version(session, version)
-                value = sessions.StepResult(value=shown.value, binary_value=shown.binary_value)
-                return sessions.WaitEvent(position=version.position, value=value)
-    return None
+                yield version
+
+
+def signal_event(
+    session: _commits.Stored, name: str, version: pb.VariableHistoryEntry, job: sessions.Job
+) -> sessions.WaitEvent:
+    """How a write ends a job's wait."""
+    variable = session.variables.get(name)
+    cause = pb.ChangeCause(principal=job.principal, tool=job.tool)
+    if variable is not None and not _access.allows(variable, "read", cause):
+        refusal = f"the job may not read {name}"
+        return sessions.WaitEvent(position=version.position, refusal=refusal, refusal_kind="denied")
+    shown = _commits.shown_version(session, version)
+    value = sessions.StepResult(value=shown.value, binary_value=shown.binary_value)
+    return sessions.WaitEvent(position=version.position, value=value)
 
 
 @functools.cache

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable, Mapping
+import sys
+from collections.abc import Callable, Iterator, Mapping
 
 from snakepit import errors
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.events_v1_pb2 import JobEntryRecorded
-from snakepit._testing._journals import Wait, find_signal, reject_io_in_workflows
+from snakepit._testing._journals import Wait, reject_io_in_workflows, signal_event, signals
 from snakepit._testing._memory import Memory
 from snakepit._testing._stored_job import Stored
 
@@ -25,6 +25,8 @@ class Workflows:
         self._now_ms = now_ms
         # The jobs that workflows refer to, by the position of their submit.
         self._pinned: dict[int, Stored] = {}
+        # The position at which each write was first consumed, by its own position.
+        self._consumed: dict[int, int] = {}
 
     def load(self, job: Stored, rules: pb.Durable) -> sessions.LoadJournalResponse:
         """The whole journal."""
@@ -49,24 +51,60 @@ class Workflows:
                 latest = self._jobs.get((job.shown.session_id, name))
                 if not position or (latest is not None and position in latest.retried):
                     entry.wait.jobs[name] = self._pin(job, name)
+            if (entry.kind, entry.outcome) == ("signal", "ok"):
+                self.consume(entry.event)
             job.journal.append(entry, next(self._memory.positions), changed if entry is entries[-1] else {})
         return sessions.AppendJournalResponse(last=job.journal.entries[-1])
 
-    def poll(self, job: Stored, cursors: Mapping[int, int]) -> sessions.PollWaitsResponse:
+    def consume(self, write: int) -> None:
+        """Record that a wait has consumed the write at this position."""
+        self._consumed.setdefault(write, next(self._memory.positions))
+
+    def poll(self, job: Stored, request: sessions.PollWaitsRequest) -> sessions.PollWaitsResponse:
         """The events that end a job's waits."""
-        return sessions.PollWaitsResponse(
+        response = sessions.PollWaitsResponse(
             position=next(self._memory.positions),
             now_ms=self._now_ms(),
-            events=job.journal.poll(cursors, functools.partial(self._find_event, job)),
             stop=job.journal.stop,
             is_stop_delivered=job.journal.is_stop_delivered,
         )
+        session = self._memory.find(job.shown.session_id)
+
+        def find(wait: Wait, after: int) -> sessions.WaitEvent | None:
+            if wait.entry.kind != "signal":
+                return self._end_of_jobs(wait)
+            name, [by] = wait.entry.wait.variable, wait.entry.wait.by
+            number = wait.entry.number or wait.entry.start
+            before = job.first_submitted if number in request.skip_consumed else 0
+            write, has_skipped = self._first(signals(session, name, by, after, job.shown.position), before)
+            response.skipping.extend([number] if has_skipped else ())
+            return None if write is None else signal_event(session, name, write, job.shown)
+
+        response.events.extend(job.journal.poll(request.waits, find))
+        if request.HasField("signal"):
+            signal = request.signal
+            writes = signals(session, signal.variable, signal.by, signal.position, sys.maxsize)
+            write, has_skipped = self._first(writes, job.first_submitted)
+            if has_skipped:
+                response.signal_version = 0 if write is None else write.version
+        return response
+
+    def _first(
+        self, writes: Iterator[pb.VariableHistoryEntry], before: int
+    ) -> tuple[pb.VariableHistoryEntry | None, bool]:
+        """The first write that wasn't consumed before a position, and whether others were skipped for it."""
+        has_skipped = False
+        for write in writes:
+            if self._consumed.get(write.position, before) >= before:
+                return write, has_skipped
+            has_skipped = True
+        return None, has_skipped
 
     def is_woken(self, job: Stored) -> bool:
         """Whether a job is suspended, and something has happened that it hasn't seen."""
         if job.seen is None:
             return False
-        poll = self.poll(job, dict.fromkeys(job.journal.waits, job.seen))
+        poll = self.poll(job, sessions.PollWaitsRequest(waits=dict.fromkeys(job.journal.waits, job.seen)))
         return any(event.position > job.seen for event in (*poll.events, poll.stop))
 
     def stop(self, job: Stored) -> None:
@@ -105,6 +143,31 @@ class Workflows:
         names = {name for entry in job.journal.remaining() for name in (*entry.children, *entry.wait.jobs)}
         return [f"{name}@{job.shown.session_id}" for name in sorted(names)]
 
+    def awaited_children(
+        self, cancelled: list[Stored], is_workflow: Callable[[Stored], bool]
+    ) -> list[Stored]:
+        """The jobs that a cancel of these ones reaches, by the rules of the node's `awaited_children`."""
+        found: list[Stored] = []
+        parents = [job for job in cancelled if job.is_open]
+        while parents:
+            parent = parents.pop()
+            polled = (job_id.partition("@") for job_id in parent.journal.polled_jobs())
+            awaited = {self._jobs.get((session_id, name)) for name, _, session_id in polled}
+            open_jobs = [job for job in awaited | self._joined(parent) if job is not None and job.is_open]
+            for child in sorted(open_jobs, key=lambda job: -job.shown.position):
+                is_own = child.parent is not None and child.parent.first_submitted == parent.first_submitted
+                can_stop = not child.shown.attempt or is_workflow(child)
+                others = (job for job in self._jobs.values() if job.is_open and job not in cancelled + found)
+                is_needed = any(child in job.awaited or child in self._joined(job) for job in others)
+                if is_own and can_stop and not (is_needed or child.shown.stopped or child in found):
+                    found.append(child)
+                    parents.append(child)
+        return found
+
+    def _joined(self, job: Stored) -> set[Stored | None]:
+        conditions = (wait.entry.wait for wait in job.journal.waits.values())
+        return {self._pinned.get(position) for it in conditions for position in it.jobs.values()}
+
     def _pin(self, parent: Stored, name: str) -> int:
         job = self._jobs.get((parent.shown.session_id, name))
         if job is None:
@@ -112,9 +175,7 @@ class Workflows:
         self._pinned[job.shown.position] = job
         return job.shown.position
 
-    def _find_event(self, job: Stored, wait: Wait, cursor: int) -> sessions.WaitEvent | None:
-        if wait.entry.kind == "signal":
-            return find_signal(self._memory.find(job.shown.session_id), wait, cursor, job.shown)
+    def _end_of_jobs(self, wait: Wait) -> sessions.WaitEvent | None:
         event = sessions.WaitEvent()
         for name, position in wait.entry.wait.jobs.items():
             if (awaited := self._pinned.get(position)) is None:

@@ -88,6 +88,13 @@ impl Size<'_> {
             Body::EndCall(it) => self.call(it.result.len()),
             Body::PutChunks(it) => self.call(it.chunks.iter().map(Vec::len).sum()),
             Body::PutStep(it) => self.names([&it.step]).call(it.result.len()),
+            Body::PutSignalStep(it) => self
+                .names([&it.step.step, &it.variable, &it.by])
+                .call(it.step.result.len()),
+            Body::CancelWithChildren(it) => self
+                .names(it.cancel.jobs.iter().map(|job| &job.name))
+                .require(it.cancel.jobs.len() <= JOBS_STOPPED_MAX)
+                .require(it.children.len() <= super::CHILDREN_STOPPED_MAX),
             Body::PutPool(it) => self
                 .names([&it.name])
                 .at_most(it.definition_json.len(), limits.pool_bytes_max),

@@ -105,11 +105,17 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         start: claim,
         rate: snakepit_machine::Rate::new(600, 60_000).unwrap(),
     });
-    let step = Body::PutStep(snakepit_machine::PutStep {
+    let step = snakepit_machine::PutStep {
         session_id: SESSION.into(),
         step: "ask".into(),
         digest: vec![1; 32],
         result: b"result".to_vec(),
+    };
+    let signal_step = Body::PutSignalStep(snakepit_machine::PutSignalStep {
+        step: step.clone(),
+        variable: "approved".into(),
+        by: "staff-*".into(),
+        position: 300,
     });
     let wake = Body::WakeJob(WakeJob {
         session_id: SESSION.into(),
@@ -143,7 +149,9 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         ("commit_jobs_end", commit_jobs(Vec::new(), Some(end))),
         ("start_job", start),
         ("start_paced_job", paced),
-        ("put_step", step),
+        ("put_step", Body::PutStep(step)),
+        ("put_signal_step", signal_step),
+        ("cancel_with_children", cancel_with_children()),
         ("stop_jobs_cancelled", stop(StopOutcome::Cancelled)),
         ("stop_jobs_failed", stop(StopOutcome::Failed)),
         ("stop_jobs_lost", stop(StopOutcome::Lost)),
@@ -158,6 +166,23 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
     .into_iter()
     .chain(workflow_commands())
     .collect()
+}
+
+fn cancel_with_children() -> Body {
+    let Body::StopJobs(cancel) = stop(StopOutcome::Cancelled) else {
+        unreachable!()
+    };
+    let job = |name: &str, submitted| snakepit_machine::StoppedJob {
+        name: name.into(),
+        submitted,
+        call_id: String::new(),
+    };
+    let children = vec![snakepit_machine::AwaitedChild {
+        session_id: "other".into(),
+        job: job("child", 301),
+        ancestor: job("first", 300),
+    }];
+    Body::CancelWithChildren(snakepit_machine::CancelWithChildren { cancel, children })
 }
 
 fn workflow_commands() -> Vec<(&'static str, Body)> {
@@ -395,6 +420,17 @@ pub(super) fn rows() -> Vec<(&'static str, Row)> {
         ("workflow", workflow()),
         ("journal_page", Row::JournalPage(vec![300, 301])),
         ("last_deletion", Row::LastDeletion(300)),
+        (
+            "consumed_signal",
+            Row::ConsumedSignal(snakepit_machine::ConsumedSignal {
+                position: 301,
+                previous: 258,
+            }),
+        ),
+        (
+            "signal_heads",
+            Row::SignalHeads([("staff-*".into(), 300)].into()),
+        ),
     ]
 }
 
@@ -433,5 +469,10 @@ pub(super) fn keys() -> Vec<(&'static str, RowKey)> {
         ("asking_job", RowKey::AskingJob(id(), name())),
         ("blocked_job", RowKey::BlockedJob(id(), name())),
         ("last_deletion", RowKey::LastDeletion(id())),
+        (
+            "consumed_signal",
+            RowKey::ConsumedSignal(id(), "approved".into(), 258),
+        ),
+        ("safe_runs", RowKey::SafeRuns(258)),
     ]
 }

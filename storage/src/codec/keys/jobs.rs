@@ -36,6 +36,8 @@ const JOINERS: u8 = 15;
 const ASKING: u8 = 16;
 const BLOCKED: u8 = 17;
 const LAST_DELETION: u8 = 18;
+const CONSUMED: u8 = 19;
+const SAFE_RUNS: u8 = 20;
 
 /// Enough for most keys, in bytes.
 const USUAL_BYTES: usize = 128;
@@ -44,7 +46,9 @@ type Key = (RowColumn, Vec<u8>);
 
 fn column_of(kind: u8) -> RowColumn {
     match kind {
-        ENDED | OF_SESSION | STEPS | WAITERS | JOINERS | LAST_DELETION => RowColumn::Programs,
+        ENDED | OF_SESSION | STEPS | WAITERS | JOINERS | LAST_DELETION | CONSUMED => {
+            RowColumn::Programs
+        }
         _ => RowColumn::Tools,
     }
 }
@@ -128,6 +132,20 @@ pub(super) fn last_deletion(id: &str) -> Key {
     KeyWriter::new(LAST_DELETION).last(id)
 }
 
+pub(super) fn consumed(id: &str, variable: &str, write: u64) -> Key {
+    let variable = KeyWriter::new(CONSUMED).text(id).text(variable);
+    variable.number(write).last("")
+}
+
+/// The bytes with which the consumed signals of a session begin.
+pub(super) fn consumed_of(id: &str) -> Key {
+    KeyWriter::new(CONSUMED).text(id).last("")
+}
+
+pub(super) fn safe_runs(submitted: u64) -> Key {
+    KeyWriter::new(SAFE_RUNS).number(submitted).last("")
+}
+
 /// Decode a key that begins with [`PREFIX`].
 pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKey, CodecError> {
     let [_, _, kind] = key.array()?;
@@ -162,6 +180,8 @@ pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKe
         Some(ASKING) => RowKey::AskingJob(inner_text(key)?, key.text()?),
         Some(BLOCKED) => RowKey::BlockedJob(inner_text(key)?, key.text()?),
         Some(LAST_DELETION) => RowKey::LastDeletion(key.text()?),
+        Some(CONSUMED) => RowKey::ConsumedSignal(inner_text(key)?, inner_text(key)?, key.number()?),
+        Some(SAFE_RUNS) => RowKey::SafeRuns(key.number()?),
         _ => return Err(key.damaged(format!("{kind} is no kind of row of a job"))),
     })
 }

@@ -33,6 +33,8 @@ const CHUNKS: [u8; 2] = u16::MAX.to_be_bytes();
 const OUTAGE_END: &str = "/outage_end";
 /// Key of [`RowKey::Users`] in the same column.
 const USERS: &str = "/users";
+/// Key of [`RowKey::TokenLifetimes`] in the same column.
+const TOKEN_LIFETIMES: &str = "/token_lifetimes";
 /// Key of [`RowKey::Nodes`] in the same column.
 const NODES: &str = "/nodes";
 /// Key of [`RowKey::Backup`] in the same column.
@@ -102,6 +104,7 @@ pub(crate) fn row_key(key: &RowKey) -> Result<(RowColumn, Vec<u8>), CodecError> 
         RowKey::Head => (RowColumn::Head, Vec::new()),
         RowKey::OutageEnd => (RowColumn::Head, text(OUTAGE_END)),
         RowKey::Users => (RowColumn::Head, text(USERS)),
+        RowKey::TokenLifetimes => (RowColumn::Head, text(TOKEN_LIFETIMES)),
         RowKey::Nodes => (RowColumn::Head, text(NODES)),
         RowKey::Backup => (RowColumn::Head, text(BACKUP)),
         RowKey::Releases => (RowColumn::Head, text(RELEASES)),
@@ -143,6 +146,8 @@ pub(crate) fn row_key(key: &RowKey) -> Result<(RowColumn, Vec<u8>), CodecError> 
         RowKey::AskingJob(id, name) => jobs::asking(id, name),
         RowKey::BlockedJob(id, name) => jobs::blocked(id, name),
         RowKey::LastDeletion(id) => jobs::last_deletion(id),
+        RowKey::ConsumedSignal(id, variable, write) => jobs::consumed(id, variable, *write),
+        RowKey::SafeRuns(submitted) => jobs::safe_runs(*submitted),
         RowKey::SessionExtension(id) => (RowColumn::Deadlines, extension(id)),
         RowKey::ProgramExtension(id) => (RowColumn::ProgramDeadlines, extension(id)),
     })
@@ -161,6 +166,7 @@ pub(crate) fn decode_row_key(column: RowColumn, bytes: &[u8]) -> Result<RowKey, 
             "" => RowKey::Head,
             OUTAGE_END => RowKey::OutageEnd,
             USERS => RowKey::Users,
+            TOKEN_LIFETIMES => RowKey::TokenLifetimes,
             NODES => RowKey::Nodes,
             BACKUP => RowKey::Backup,
             RELEASES => RowKey::Releases,
@@ -216,6 +222,7 @@ pub(crate) fn row_prefix(prefix: &RowPrefix) -> Result<(RowColumn, Vec<u8>), Cod
             (RowColumn::Variables, chunks_of(id, name)?)
         }
         RowPrefix::EndedJobs(id) => jobs::ended_of(id),
+        RowPrefix::ConsumedSignals(id) => jobs::consumed_of(id),
         RowPrefix::EndedJobEpoch(id, epoch) => jobs::ended(id, *epoch, ""),
         RowPrefix::JobSteps(id, epoch) => jobs::steps(id, *epoch, ""),
     })

@@ -15,6 +15,7 @@ fn key() -> impl Strategy<Value = RowKey> {
         id().prop_map(RowKey::SessionExtension),
         id().prop_map(RowKey::ProgramExtension),
         Just(RowKey::Users),
+        Just(RowKey::TokenLifetimes),
         Just(RowKey::Nodes),
         Just(RowKey::Backup),
         Just(RowKey::Releases),
@@ -71,6 +72,9 @@ fn job_key() -> impl Strategy<Value = RowKey> {
         (short(), short()).prop_map(|(id, name)| RowKey::AskingJob(id, name)),
         (short(), short()).prop_map(|(id, name)| RowKey::BlockedJob(id, name)),
         short().prop_map(RowKey::LastDeletion),
+        (short(), short(), any::<u64>())
+            .prop_map(|(id, name, write)| RowKey::ConsumedSignal(id, name, write)),
+        any::<u64>().prop_map(RowKey::SafeRuns),
         (short(), 0u64..2, short()).prop_map(|(id, epoch, name)| RowKey::JobSteps(id, epoch, name)),
         (short(), short(), short(), short()).prop_map(|(tool, pool, session_id, name)| {
             RowKey::SerialGuess(Box::new(snakepit_machine::SerialGuess {
@@ -141,6 +145,7 @@ proptest! {
     ) {
         for prefix in [
             RowPrefix::EndedJobs(id.clone()),
+            RowPrefix::ConsumedSignals(id.clone()),
             RowPrefix::EndedJobEpoch(id.clone(), epoch),
             RowPrefix::JobSteps(id.clone(), epoch),
             RowPrefix::Programs(id.clone()),

@@ -1,6 +1,10 @@
 //! Finds the oldest write that a wait for a variable hasn't consumed, even if the variable was deleted since.
 
-use snakepit_machine::{Event, JobRow, JobRows as _, OpenWait, Payload, RowsExt as _, Value};
+use std::cell::Cell;
+
+use snakepit_machine::{
+    EarlierSignals, Event, JobRow, JobRows as _, OpenWait, Payload, RowsExt as _, Value,
+};
 use snakepit_proto::session::StepResult;
 use snakepit_storage::{StateStore, StateView};
 
@@ -22,15 +26,21 @@ pub(super) struct SignalSearch<'a> {
     pub view: &'a ViewContext,
     pub job: &'a JobRow,
     pub wait: &'a OpenWait,
+    /// Whether the job is a cron job or the run of a schedule.
+    pub is_run: bool,
+    /// If set, the search skips the writes that were consumed before this position.
+    pub first_submit: Option<u64>,
+    /// Whether it has skipped such a write.
+    pub has_skipped: Cell<bool>,
 }
 
 impl SignalSearch<'_> {
     /// The first signal after the position `consumed`.
     pub(super) fn first_after(&self, consumed: u64) -> Result<Option<Version>, Failure> {
-        let after = match self.job.cron.as_str() {
-            "" if !snakepit_schedule::is_run(self.rows, self.job)? => consumed,
+        let after = match self.is_run {
+            false => consumed,
             // Each run has a new journal, and must not consume the signals of earlier runs again.
-            _ => consumed.max(self.state.position_at(self.job.due_ms.saturating_sub(1))?),
+            true => consumed.max(self.state.position_at(self.job.due_ms.saturating_sub(1))?),
         };
         let earlier = self.first_between(after, self.wait.position)?;
         // Since then, the state machine has watched the variable. So a long wait doesn't cause a long search.
@@ -48,21 +58,48 @@ impl SignalSearch<'_> {
         })
     }
 
+    /// Searches only the variable that has the name now.
+    pub(super) fn first_of_variable(
+        &self,
+        after: u64,
+        last: u64,
+    ) -> Result<Option<Version>, Failure> {
+        let (session_id, variable) = (&*self.job.session_id, &*self.wait.variable);
+        let Some(row) = self.rows.variable_named(session_id, variable)? else {
+            return Ok(None);
+        };
+        let earlier = EarlierSignals {
+            session_id,
+            variable,
+            before: self.first_submit.unwrap_or(0),
+        };
+        let start = match (self.first_submit, &*self.wait.by) {
+            (Some(_), [by]) => earlier.skip(self.rows, by, after)?,
+            _ => after,
+        };
+        let first = versions::first_after(self.state, &row, start)?;
+        if start > after && first > 1 {
+            self.has_skipped.set(true);
+        }
+        for number in first..=row.version {
+            let version = versions::find(self.state, &row, number)?;
+            if version.event.position > last {
+                break;
+            }
+            if !self.is_signal(&version)? {
+                continue;
+            }
+            if !earlier.contains(self.rows, version.event.position)? {
+                return Ok(Some(version));
+            }
+            self.has_skipped.set(true);
+        }
+        Ok(None)
+    }
+
     fn first_between(&self, after: u64, last: u64) -> Result<Option<Version>, Failure> {
         let id = &self.job.session_id;
-        let mut found = None;
-        if let Some(row) = self.rows.variable_named(id, &self.wait.variable)? {
-            for number in versions::first_after(self.state, &row, after)?..=row.version {
-                let version = versions::find(self.state, &row, number)?;
-                if version.event.position > last {
-                    break;
-                }
-                if self.is_signal(&version)? {
-                    found = Some(version);
-                    break;
-                }
-            }
-        }
+        let found = self.first_of_variable(after, last)?;
         // The versions of a deleted variable are only in the session's events.
         let last = found
             .as_ref()

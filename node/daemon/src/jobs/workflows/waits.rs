@@ -1,19 +1,23 @@
 //! Finds the events that end a workflow's open waits. The worker compares them with its deadlines, and records the earliest.
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
 use std::sync::Arc;
 
 use prost::Message as _;
 use snakepit_keys::Key;
-use snakepit_machine::{Event, JobRow, JobRows as _, OpenWait, Payload, Rejection, RowsExt as _};
-use snakepit_proto::session::{GetJobRequest, PollWaitsResponse, StepResult, WaitEvent};
+use snakepit_machine::{
+    Event, ID_BYTES_MAX, JobRow, JobRows as _, OpenWait, Payload, Rejection, RowsExt as _,
+};
+use snakepit_proto::session::{
+    GetJobRequest, PollWaitsRequest, PollWaitsResponse, StepResult, WaitEvent,
+};
 use snakepit_storage::{StateStore, StateView};
 
 use super::signals::{SignalSearch, find_first};
 use super::take_entry;
-use crate::failure::{Failure, invalid_data};
+use crate::failure::{Failure, check_length, invalid_data};
 use crate::jobs::read::job_from_row;
-use crate::jobs::{Jobs, row_after_event};
+use crate::jobs::{Jobs, first_submit, row_after_event};
 use crate::messages::convert::ViewContext;
 use crate::replica::events::event_at;
 use crate::replica::sealing::{decrypt_bytes, journal_aad};
@@ -27,7 +31,7 @@ impl Jobs {
     pub(crate) async fn poll_waits(
         &self,
         context: &RequestContext,
-        waits: BTreeMap<u32, u64>,
+        request: PollWaitsRequest,
     ) -> Result<PollWaitsResponse, Failure> {
         let now_ms = self.replica.catch_up_for(context).await?.time_ms;
         let job = self.calling_job(context)?;
@@ -41,7 +45,7 @@ impl Jobs {
                 job: &job,
                 key: key.as_deref(),
             };
-            poll.run(&waits, now_ms)
+            poll.run(&request, now_ms)
         });
         let (mut response, ended_job) = read.await?;
         if let Some(row) = ended_job {
@@ -66,7 +70,7 @@ impl Poll<'_> {
     /// Also returns the job of the first event, if it has one.
     fn run(
         &self,
-        waits: &BTreeMap<u32, u64>,
+        request: &PollWaitsRequest,
         now_ms: u64,
     ) -> Result<(PollWaitsResponse, Option<Arc<JobRow>>), Failure> {
         let workflow = self
@@ -75,12 +79,15 @@ impl Poll<'_> {
             .unwrap_or_default();
         let head = self.rows.head()?;
         let mut first: Option<Ending> = None;
-        let mut events = Vec::new();
-        for (&start, &consumed) in waits {
+        let (mut events, mut skipping) = (Vec::new(), Vec::new());
+        for (&start, &consumed) in &request.waits {
             let wait = workflow.waits.get(&start).ok_or_else(|| {
                 Rejection::refused(format!("wait {start} is not open; hint: end the attempt"))
             })?;
-            let mut ending = match self.find_ending(wait, consumed) {
+            let search = self.search(wait, request.skip_consumed.contains(&start))?;
+            let ending = self.find_ending(&search, consumed);
+            skipping.extend(search.has_skipped.get().then_some(start));
+            let mut ending = match ending {
                 Ok(None) => continue,
                 Ok(Some(ending)) => ending,
                 Err(Failure::Rejected(rejection)) => (refusal(rejection), None),
@@ -109,26 +116,71 @@ impl Poll<'_> {
             events: first.into_iter().chain(events).collect(),
             stop: stop.transpose()?.map(|event| wait_event(&event, None)),
             is_stop_delivered: workflow.is_stop_delivered,
+            skipping,
+            signal_version: self.signal_version(request)?,
         };
         Ok((response, job.flatten()))
     }
 
-    fn find_ending(&self, wait: &OpenWait, consumed: u64) -> Result<Option<Ending>, Failure> {
+    fn search<'a>(
+        &'a self,
+        wait: &'a OpenWait,
+        skips_consumed: bool,
+    ) -> Result<SignalSearch<'a>, Failure> {
         let Self {
             state,
             rows,
             view,
             job,
-            key,
+            ..
         } = *self;
+        let is_run = !job.cron.is_empty() || snakepit_schedule::is_run(rows, job)?;
+        let first_submit = match skips_consumed && !is_run {
+            true => first_submit(state, rows, job)?,
+            false => None,
+        };
+        Ok(SignalSearch {
+            state,
+            rows,
+            view,
+            job,
+            wait,
+            is_run,
+            first_submit,
+            has_skipped: Cell::default(),
+        })
+    }
+
+    /// Answers the search of a job that has no journal, and so no open wait, if that search skips a write.
+    fn signal_version(&self, request: &PollWaitsRequest) -> Result<Option<u64>, Failure> {
+        let Some(signal) = &request.signal else {
+            return Ok(None);
+        };
+        check_length("variable", &signal.variable, ID_BYTES_MAX)?;
+        let wait = OpenWait {
+            variable: signal.variable.clone(),
+            by: vec![signal.by.clone()],
+            ..OpenWait::default()
+        };
+        let search = self.search(&wait, true)?;
+        if search.first_submit.is_none() {
+            return Ok(None);
+        }
+        let version = search.first_of_variable(signal.position, u64::MAX)?;
+        let number = version.map_or(0, |version| version.number);
+        Ok(search.has_skipped.get().then_some(number))
+    }
+
+    fn find_ending(
+        &self,
+        search: &SignalSearch<'_>,
+        consumed: u64,
+    ) -> Result<Option<Ending>, Failure> {
+        let Self {
+            state, job, key, ..
+        } = *self;
+        let wait = search.wait;
         if !wait.variable.is_empty() {
-            let search = SignalSearch {
-                state,
-                rows,
-                view,
-                job,
-                wait,
-            };
             let Some(version) = search.first_after(consumed)? else {
                 return Ok(None);
             };

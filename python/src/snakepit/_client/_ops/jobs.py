@@ -16,6 +16,7 @@ from snakepit._client._ops.variables import NO_DEFAULT
 from snakepit._client._scope import Call, Pause, Scope, Steps, principal_metadata
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._running import current, workflow_body, workflow_step
+from snakepit._signals import SignalWait
 from snakepit._stored_paths import _set_state
 from snakepit._tools._durable import mark_final, require_workflow
 from snakepit._transport import _attempts, _methods, _status, _wording
@@ -263,7 +264,9 @@ class Waiting:
         return max(0.0, self._deadline - self._clock())
 
 
-def wait_for(scope: Scope, name: Any, by: Any, timeout_s: object, default: object) -> Steps[Any]:
+def wait_for(
+    scope: Scope, name: Any, by: Any, timeout_s: object, default: object, *, shared: bool
+) -> Steps[Any]:
     """Suspend the current job until a variable is set. The worker's runtime knows how."""
     call = current.get()
     if call is None or call.job is None:
@@ -271,12 +274,15 @@ def wait_for(scope: Scope, name: Any, by: Any, timeout_s: object, default: objec
         raise Refused("wait_for works only in a job", hint=hint)
     is_workflow = workflow_body.get() is not None or workflow_step.get() is not None
     if is_workflow and isinstance(name, list | tuple):
+        if shared or by != "*":
+            raise Invalid("`by` and `shared` don't apply to a wait for jobs", hint="leave them out")
         return (yield from _wait_for_jobs(scope, name, _timeout_ms(timeout_s), default))
     _check_name("name", name)
     _check_name("by", by)
+    wait = SignalWait(name, by, _timeout_ms(timeout_s), default, shared)
     if is_workflow:
-        return (yield require_workflow("wait_for").wait_for(scope, name, by, _timeout_ms(timeout_s), default))
-    return (yield from call.wait_for(scope, name, by, _timeout_ms(timeout_s), default))
+        return (yield require_workflow("wait_for").wait_for(scope, wait))
+    return (yield from call.wait_for(scope, wait))
 
 
 def _wait_for_jobs(scope: Scope, jobs: Sequence[object], timeout_ms: int, default: object) -> Steps[Any]:

@@ -13,7 +13,7 @@ import time
 from typing import Any
 
 from snakepit._client._scope import CLUSTER_SCOPE, Steps
-from snakepit._proto.session_v1_pb2 import GetStepRequest, PutStepRequest, StepResult
+from snakepit._proto.session_v1_pb2 import GetStepRequest, PutStepRequest, Signal, StepResult
 from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit._running import current
 from snakepit._transport import _methods
@@ -61,13 +61,13 @@ class StoredSteps:
             self._earlier_keys.add(key)
         return result
 
-    def put(self, key: bytes, name: str, result: StepResult) -> Steps[bool]:
+    def put(self, key: bytes, name: str, result: StepResult, consumed: Signal | None = None) -> Steps[bool]:
         """Store a result. Returns whether the key already had one, which it keeps."""
         self._own_keys.add(key)
         if (marker := self.marker) is not None:
             yield CLUSTER_SCOPE.call(_methods.PUT_STEP, marker, lambda it: it)
             self.marker = None
-        request = PutStepRequest(digest=key, step=name, result=result)
+        request = PutStepRequest(digest=key, step=name, result=result, consumed=consumed)
         existed: bool = yield CLUSTER_SCOPE.call(_methods.PUT_STEP, request, lambda it: it.existed)
         self._confirmed_at = time.monotonic()
         return existed

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Final, NoReturn, cast
 
 from snakepit._running import warn_once
+from snakepit._signals import SKIPPED
 from snakepit.worker._calls import _archived
 from snakepit.worker._workflows._branches import Guess
 from snakepit.worker._workflows._cuts import Remainder
@@ -15,6 +16,7 @@ from snakepit.worker._workflows._model import (
     ENDS_SCOPES,
     NEVER,
     TIMEOUT,
+    TIMEOUT_AFTER_SKIP,
     WAITS_FOR,
     Abort,
     Changes,
@@ -327,6 +329,8 @@ class Recorder:
     def _suspend(self, awaited: list[Wait | StepCall], poll: Poll, due_ms: int) -> NoReturn:
         reasons = {WAITS_FOR.get(it.kind, f"the next try of {describe(it)}") for it in awaited}
         reason = f"waits for {' or '.join(sorted(reasons)[:3])}"
+        if any(isinstance(it, Wait) and it.has_skipped for it in awaited):
+            reason += f", and {SKIPPED}"
         if any(it.needs_archive for it in awaited):
             reason = _archived.WAITS
         raise Abort(Verdict("waiting", reason, seen=poll.position, wake_ms=due_ms))
@@ -388,4 +392,5 @@ def _ending(wait: Wait, poll: Poll) -> Event | None:
         return event
     if wait.due_ms > poll.now_ms:
         return None
-    return Event(wait.due_ms, NEVER, Outcome("ok") if wait.kind == "timer" else TIMEOUT)
+    timeout = TIMEOUT_AFTER_SKIP if wait.has_skipped else TIMEOUT
+    return Event(wait.due_ms, NEVER, Outcome("ok") if wait.kind == "timer" else timeout)

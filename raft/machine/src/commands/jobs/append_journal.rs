@@ -78,6 +78,8 @@ impl CommandBody for AppendJournal {
                 length
             };
             entry.children.clear();
+            entry.consumes_signal = context.version.records_consumed_signals()
+                && (&*entry.kind, &*entry.outcome) == ("signal", "ok");
             unpack_exclusion(entry, context.version);
             if let Some(wait) = &mut entry.wait {
                 resolve_wait(rows, &job, wait)?;

@@ -4,6 +4,7 @@
 
 mod answer;
 mod append_journal;
+mod cancel_with_children;
 mod commit;
 mod cut_journal;
 mod ending;
@@ -22,10 +23,11 @@ mod wake;
 
 pub use self::answer::AnswerJob;
 pub use self::append_journal::AppendJournal;
+pub use self::cancel_with_children::{AwaitedChild, CHILDREN_STOPPED_MAX, CancelWithChildren};
 pub use self::commit::{CommitJobs, EndAttempt};
 pub use self::cut_journal::CutJournal;
 pub use self::pause::PauseJobs;
-pub use self::put_step::PutStep;
+pub use self::put_step::{PutSignalStep, PutStep};
 pub use self::release::ReleaseJob;
 pub use self::start::StartJob;
 pub use self::start_new::StartNewJob;

@@ -70,7 +70,41 @@ impl CommandBody for PutStep {
                 step: self.step.clone(),
                 digest: self.digest.clone(),
                 result: self.result.clone(),
+                ..stored::JobStepStored::default()
             })],
         })
+    }
+}
+
+/// Like [`PutStep`], for the answer to a `wait_for`. Jobs that are submitted later skip the write that it consumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutSignalStep {
+    /// The step with the answer.
+    pub step: PutStep,
+    /// The awaited variable: 1 to 256 bytes.
+    pub variable: String,
+    /// The wait's glob for principals: 1 to 256 bytes.
+    pub by: String,
+    /// Position of the write.
+    pub position: u64,
+}
+
+impl CommandBody for PutSignalStep {
+    const HAS_VALUES: bool = true;
+    const SINCE: u32 = 18;
+
+    fn size_bytes(&self) -> usize {
+        self.step.size_bytes()
+    }
+
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
+        check_id("the name of the variable", &self.variable)?;
+        check_id("by", &self.by)?;
+        let mut decision = self.step.decide(rows, context)?;
+        if let Some(Payload::JobStepStored(step)) = decision.events.last_mut() {
+            (step.variable, step.by) = (self.variable.clone(), self.by.clone());
+            step.event = self.position;
+        }
+        Ok(decision)
     }
 }

@@ -12,9 +12,9 @@ use crate::commands::commit::Draft;
 use crate::commands::{Context, DecideError, Work};
 use crate::job_lookup::Waiters;
 use crate::{
-    DIGEST_BYTES, EVENT_BYTES, JOB_DEPENDENTS_MAX, JOBS_AWAITED_MAX, JobOptions, JobRow,
-    JobRows as _, JobState, Limits, Payload, Reason, Rejection, Rows, check_job_name, stored,
-    submit_digest,
+    DIGEST_BYTES, EVENT_BYTES, FIRST_SUBMIT, JOB_DEPENDENTS_MAX, JOBS_AWAITED_MAX, JobOptions,
+    JobRow, JobRows as _, JobState, Limits, Payload, Reason, Rejection, Rows, check_job_name,
+    stored, submit_digest,
 };
 
 /// A new job in [`CommitJobs`](crate::CommitJobs). It acts for the principal of the command. The rejections are:
@@ -96,7 +96,7 @@ impl SubmitJob {
     ) -> Result<(), DecideError> {
         let context = draft.context();
         self.check_fields(context.limits)?;
-        let due_ms = self.due_ms(context)?;
+        let mut due_ms = self.due_ms(context)?;
         work.change(self.size_bytes() as u64)?;
         let existing = draft.job(session_id, &self.name)?;
         let is_isolated = context.version.remembers_submitters();
@@ -119,6 +119,9 @@ impl SubmitJob {
         if let Some(replaced) = existing.filter(|job| job.state().is_open()) {
             work.change(replaced.dependents.len() as u64 * EVENT_BYTES)?;
             draft.push_other(cancelled(context, &replaced, "it was replaced"));
+            if self.takes_due_run(&replaced, parent, context) {
+                due_ms = due_ms.min(replaced.due_ms);
+            }
         }
         check_room(
             draft.session_jobs(session_id)?.open,
@@ -127,6 +130,10 @@ impl SubmitJob {
         )?;
         let when_ended = self.check_awaited(draft, session_id, is_retry, work)?;
         let submitted = draft.context().position;
+        let mut metadata = self.metadata.clone();
+        if context.version.marks_jobs() && !is_retry {
+            metadata.insert(FIRST_SUBMIT.into(), String::new());
+        }
         draft.push_other(Payload::JobSubmitted(stored::JobSubmitted {
             name: self.name.clone(),
             tool: self.tool.clone(),
@@ -135,7 +142,7 @@ impl SubmitJob {
             key: self.key.clone(),
             arguments: self.arguments.clone(),
             digest,
-            metadata: self.metadata.clone(),
+            metadata,
             options: Some(self.options).filter(|options| *options != JobOptions::default()),
             serial: self.serial,
             without_session: self.without_session,
@@ -160,6 +167,22 @@ impl SubmitJob {
             draft.push_other(cancelled(context, &job, &self.cancel_reason));
         }
         Ok(())
+    }
+
+    /// Whether this cron job replaces one whose run is due, but hasn't begun. A run that changes its own schedule has just
+    /// done that work.
+    fn takes_due_run(
+        &self,
+        replaced: &JobRow,
+        parent: Option<&JobRow>,
+        context: Context<'_>,
+    ) -> bool {
+        context.version.keeps_due_runs()
+            && !self.cron.is_empty()
+            && !replaced.cron.is_empty()
+            && replaced.attempts == 0
+            && replaced.due_ms <= context.time_ms
+            && parent.is_none_or(|parent| parent.submitted != replaced.submitted)
     }
 
     /// See [`JobRow::digest`]. `origin` is the job that this one repeats, or that submits it.

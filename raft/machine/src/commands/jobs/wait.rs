@@ -43,7 +43,7 @@ impl CommandBody for WaitJob {
             _ => return Ok(decision),
         };
         // Waiting is no failure.
-        (end.call_outcome, end.reason) = ("ok".into(), JobWait::Variable.to_string());
+        (end.call_outcome, end.reason) = ("ok".into(), JobWait::variable(&end.reason).to_string());
         let variable = rows.variable_named(session_id, name)?;
         if variable.is_some_and(|variable| variable.position() > self.seen) {
             end.due_ms = context.time_ms;

@@ -64,6 +64,8 @@ pub(super) fn session_ended(fold: &mut Fold<'_>) -> Result<(), RowsError> {
         fold.rows.delete(RowKey::SessionJobs(session_id.clone()));
         if fold.rows.last_deletion(session_id)?.is_some() {
             fold.rows.delete(RowKey::LastDeletion(session_id.clone()));
+            fold.rows
+                .clear(RowPrefix::ConsumedSignals(session_id.clone()));
         }
         fold.rows.clear(RowPrefix::EndedJobs(session_id.clone()));
         for epoch in jobs.ended.epoch.saturating_sub(1)..=jobs.ended.epoch {
@@ -192,6 +194,10 @@ impl Jobs<'_> {
             next_ms: body.next_ms,
             position: self.event.position,
         };
+        if body.safe_defaults {
+            self.rows
+                .put(RowKey::SafeRuns(job.submitted), Row::Deadline);
+        }
         if body.paced_until_us > 0 {
             let pace = PaceRow {
                 started_ms: self.event.time_ms,
@@ -259,6 +265,9 @@ impl Jobs<'_> {
             time_ms: event.time_ms,
         });
         self.forget_guess(&job)?;
+        if self.rows.has_safe_runs(&job)? {
+            self.rows.delete(RowKey::SafeRuns(job.submitted));
+        }
         self.leave_line(&mut job)?;
         if self.end_workflow(&body.name)? {
             job.order = JobRow::STOPPED;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{Jobs, invalid_event};
+use crate::job::record_consumption;
 use crate::job_lookup::journal_page_key;
 use crate::{JobRows as _, OPEN_EPOCH, Row, RowKey, RowsError, stored};
 
@@ -21,7 +22,7 @@ impl Jobs<'_> {
         Arc::make_mut(&mut steps).insert(body.digest.clone(), event.position);
         let key = RowKey::JobSteps(session_id.clone(), OPEN_EPOCH, name.clone());
         self.rows.put(key, Row::JobSteps(steps));
-        Ok(())
+        record_consumption(self.rows, event, (&body.variable, &body.by), body.event)
     }
 
     /// Move the steps or the journal of a job to another epoch. Without one, delete them.

@@ -4,7 +4,7 @@ use std::mem::take;
 use std::sync::Arc;
 
 use super::{Fold, Jobs, invalid_event};
-use crate::job::JOURNAL_PAGE_ENTRIES;
+use crate::job::{JOURNAL_PAGE_ENTRIES, record_consumption};
 use crate::job_lookup::journal_page_key;
 use crate::stored::{JobAnswered, JobEntryRecorded, WaitCondition};
 use crate::{
@@ -48,6 +48,9 @@ impl Jobs<'_> {
             workflow.retries.remove(&entry.start);
             if let Some(wait) = workflow.waits.remove(&entry.start) {
                 jobs.unwatch(name, workflow, &wait)?;
+                if let (true, [by]) = (entry.consumes_signal, &*wait.by) {
+                    record_consumption(jobs.rows, event, (&wait.variable, by), entry.event)?;
+                }
             }
             match phase {
                 EntryPhase::Stop => workflow.is_stop_delivered = workflow.stop > 0,

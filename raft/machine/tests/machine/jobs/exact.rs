@@ -151,6 +151,7 @@ fn a_submit_makes_a_job_ready() {
         key: "key".into(),
         arguments: b"arguments".to_vec(),
         digest: vec![1; 32],
+        metadata: map(&[(snakepit_machine::FIRST_SUBMIT, "")]),
         due_ms: T0,
         ..Default::default()
     });
@@ -192,7 +193,7 @@ fn a_submit_records_its_options() {
         key: "key".into(),
         arguments: b"arguments".to_vec(),
         digest: vec![1; 32],
-        metadata: map(&[("k", "v")]),
+        metadata: map(&[("k", "v"), (snakepit_machine::FIRST_SUBMIT, "")]),
         options: Some(options),
         serial: true,
         without_session: true,
@@ -276,6 +277,7 @@ fn a_start_begins_an_attempt() {
         next_ms: 0,
         waited_ms: 5,
         paced_until_us: 0,
+        safe_defaults: false,
     });
     assert_eq!(payload.calls()[0].id, ATTEMPT);
     let attempt = AttemptRow {

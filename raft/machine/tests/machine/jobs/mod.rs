@@ -5,6 +5,7 @@ mod eager;
 mod exact;
 mod fence;
 mod lifetimes;
+mod marks;
 mod pacing;
 mod stops;
 mod submits;

@@ -1,0 +1,20 @@
+"""What `wait_for` asks of a job or a workflow, and what both say about the writes that they skip."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+SKIPPED: Final = (
+    "has skipped a write that an earlier job consumed; "
+    "hint: for a flag that many jobs wait for, use wait_for(…, shared=True)"
+)
+
+
+class SignalWait(NamedTuple):
+    """A wait for a variable. Unless `shared`, it skips what was consumed before its job was submitted."""
+
+    name: str
+    by: str
+    timeout_ms: int
+    default: object
+    shared: bool

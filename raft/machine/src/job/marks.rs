@@ -1,0 +1,42 @@
+//! What the metadata of a `JobSubmitted` says about the job itself, because rows and commands can't get fields.
+
+use crate::stored::JobSubmitted;
+use crate::{JobRow, JobRows as _, Rows, RowsError, SERIAL_GUESS};
+
+/// Marks a job that was first submitted under version 18 or later, and so follows the rules of that version. The value is
+/// the position of the first submit, or empty in that event itself.
+pub const FIRST_SUBMIT: &str = "snakepit.first_submit";
+
+/// The [`first_submit`] of the job that has submitted this one. Parents that follow earlier rules leave it out.
+pub const PARENT: &str = "snakepit.parent";
+
+/// Whether a key is no metadata for the job's calls.
+pub fn is_mark(key: &str) -> bool {
+    [FIRST_SUBMIT, PARENT, SERIAL_GUESS].contains(&key)
+}
+
+/// The position of a job's first submit, given its latest one. `None` if the job, or the current run of a cron job, began
+/// before version 18, and so keeps its earlier rules.
+pub fn first_submit(
+    rows: &dyn Rows,
+    job: &JobRow,
+    submit: &JobSubmitted,
+) -> Result<Option<u64>, RowsError> {
+    Ok(match marked_position(submit, job.submitted) {
+        None => rows.has_safe_runs(job)?.then_some(job.submitted),
+        marked => marked,
+    })
+}
+
+/// The metadata that a retry keeps of the submit at `position`.
+pub fn retry_mark(submit: &JobSubmitted, position: u64) -> Vec<(String, String)> {
+    let first = marked_position(submit, position).map(|it| (FIRST_SUBMIT.into(), it.to_string()));
+    let parent = submit.metadata.get(PARENT);
+    let parent = parent.map(|it| (PARENT.into(), it.clone()));
+    first.into_iter().chain(parent).collect()
+}
+
+fn marked_position(submit: &JobSubmitted, position: u64) -> Option<u64> {
+    let mark = submit.metadata.get(FIRST_SUBMIT)?;
+    Some(mark.parse().unwrap_or(position))
+}

@@ -65,8 +65,16 @@ def test_time_limit_by_name(node: FakeNode, client: Any) -> None:
 
 
 def test_arguments_that_cannot_be_options(client: Any) -> None:
-    arguments = {"pool": 1, "timeout_s": 2, "idempotency_key": 3, "x": 1}
+    arguments = {"pool": 1, "timeout_s": None, "idempotency_key": 3, "x": 1}
     assert client.call("echo", **arguments).value == arguments
+    with pytest.raises(errors.Invalid, match=r"pool can only be an argument, so idempotency_key .*options="):
+        client.call("echo", pool=1, idempotency_key="k")
+
+
+def test_an_unknown_option_lists_the_valid_ones(client: Any) -> None:
+    for method in (client.call_with, client.stream_with, client.submit_with):
+        with pytest.raises(TypeError, match=r"no option timeout; hint: did you mean timeout_s\? .*pool"):
+            method("echo", {}, timeout=1)
 
 
 def test_options_of_streams(client: Any) -> None:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import pickle
 import queue
+import sys
 import uuid
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -94,7 +97,7 @@ def test_a_wrong_submit_refuses_the_changes_of_its_transaction(client: Any, sess
 
 def test_arguments_that_a_tool_can_take_pass(session: Any) -> None:
     assert session.submit("fetch", region="eu", data=np.zeros(50_000), retries=1).result(WAIT_S) == "eu"
-    assert session.submit("http", retries=2).result(WAIT_S) == 2
+    assert session.submit_with("http", {"retries": 2}).result(WAIT_S) == 2
     assert session.submit("anything", countdown=1).result(WAIT_S) == ["countdown"]
     assert session.submit("query", text="q", verbose=True).result(WAIT_S) == "db: q"
 
@@ -108,18 +111,15 @@ def test_calls_and_submits_with_a_pool_fail_in_the_tool(client: Any, session: An
 
 
 @needs_nodes
-def test_one_version_of_a_tool_is_enough(local: LocalCluster) -> None:
-    @tool(name="versioned")
-    def old(a: int) -> None: ...
-
-    @tool(name="versioned")
-    def new(b: int) -> None: ...
-
-    with (
-        snakepit.connect(local.endpoints) as client,
-        snakepit.serve([old], local.endpoints, name="old"),
-        snakepit.serve([new], local.endpoints, name="new"),
-    ):
+def test_one_version_of_a_tool_is_enough(local: LocalCluster, tmp_path: Path) -> None:
+    with snakepit.connect(local.endpoints) as client, contextlib.ExitStack() as stack:
+        for name in "ab":
+            (folder := tmp_path / name).mkdir()
+            code = f"import snakepit\n@snakepit.tool\ndef versioned({name}: int) -> None: ..."
+            (folder / "app.py").write_text(code)
+            client.put_pool(name, {"adapter": "app", "size": 1, "python": sys.executable, "cwd": str(folder)})
+            stack.callback(client.remove_pool, name)
+        wait_until(lambda: {"a", "b"} <= {it.pool for it in client.workers() if it.state == "ready"})
         for name in "ab":
             assert client.submit_with("versioned", {name: 1}, delay_s=3600).cancel()
         with pytest.raises(errors.Invalid, match="has no parameter"):

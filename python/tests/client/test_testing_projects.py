@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import decimal
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -22,7 +23,7 @@ import snakepit
 from snakepit import CallOptions, Client, LocalCluster, Session, durable, errors, testing
 from snakepit._local._project import read_project
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._testing import _support
+from snakepit._testing import _settings, _support
 from snakepit._transport import _methods
 from tests.support.real_nodes import local_cluster, needs_nodes
 
@@ -353,6 +354,16 @@ def test_unlisted_fields_and_settings_warn(monkeypatch: pytest.MonkeyPatch, tmp_
     (tmp_path / "pyproject.toml").write_text(f"{MANIFEST}recycle_calls = 1")
     with pytest.warns(RuntimeWarning, match="ignores the setting recycle_calls"):
         testing.connect([slow], project=tmp_path).close()
+
+
+def test_an_unknown_setting_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "pyproject.toml").write_text(f"{MANIFEST}queue_maximum = 1")
+    with pytest.raises(errors.Invalid, match="no setting queue_maximum; hint: did you mean queue_max"):
+        testing.connect([slow], project=tmp_path)
+    reference = (Path(__file__).parents[3] / "docs/reference/settings.md").read_text()
+    documented = set(re.findall(r"^\| `pool\.(\w+)", reference, re.MULTILINE))
+    assert "slots" in documented
+    assert documented <= {*_settings.SUPPORTED, *_settings.UNSUPPORTED}
 
 
 def test_decimal_settings_do_not_outlive_a_call() -> None:

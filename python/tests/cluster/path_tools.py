@@ -40,6 +40,11 @@ def index(
 
 
 @tool
+def label(text: str, request_id: str = "") -> list[str]:
+    return [text, request_id]
+
+
+@tool
 def index_parts(metadata: dict[str, Any] | None = None) -> Iterator[Any]:
     yield metadata
 

@@ -16,8 +16,7 @@ from typing import Any
 import pytest
 
 import snakepit
-from snakepit import CallOptions, Client, LocalCluster, Session, errors, testing
-from tests.cluster import path_tools
+from snakepit import CallOptions, Client, LocalCluster, Session, errors
 from tests.support import mcp_node, surfaces
 from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, Gate, wait_until
@@ -111,46 +110,12 @@ def end_of(client: Client, call_id: str) -> dict[str, Any]:
     return next(call for call in ends(client, call_id=call_id) if call["call_id"] == call_id)
 
 
-@pytest.fixture(params=["sync", "async", "testing"])
-def any_client(node: LocalCluster, request: pytest.FixtureRequest) -> Iterator[Any]:
-    if request.param == "testing":
-        with testing.connect(path_tools) as client:
-            yield client
-    else:
-        yield from surfaces.connect(request.param, node.endpoints, timeout_s=WAIT_S)
-
-
-def test_tool_gets_the_options_that_it_declares(any_client: Any) -> None:
-    named = {"metadata": {"lang": "en"}, "timeout_s": 50, "request_id": "r-1", "pool": "default"}
-    assert any_client.call("index", text="a", **named).value == ["a", *named.values()]
-    assert list(any_client.stream("index_parts", metadata={"lang": "en"})) == [{"lang": "en"}]
-    assert any_client.call("index", text="a", timeout_s=None).value == ["a", None, 7, "", ""]
-    assert any_client.call("index", text="a", metadata={"page": 3}).value[1] == {"page": 3}
-    for no_pool in ("db", "x" * 100):
-        assert any_client.call("index", text="a", pool=no_pool).value[4] == no_pool
-    assert any_client.call("anything", x=1, **named).value == {"x": 1}
-    assert any_client.call_with("index", {"text": "a"}, **named).value == ["a", None, 7, "", ""]
-
-
-def test_the_node_warns_once_about_an_option_that_is_an_argument(node: LocalCluster, client: Client) -> None:
-    def warned() -> list[str]:
-        lines = Path(node.dir, "node-1/log").read_text().splitlines()
-        return [line for line in lines if "both as an option" in line]
-
-    client.call("anything", timeout_s=50)
-    for _ in range(2):
-        client.call("index", text="a", timeout_s=50)
-    list(client.stream("index_parts", metadata={"lang": "en"}))
-    wait_until(lambda: any("index_parts" in line for line in warned()))
-    assert len(warned()) == 2
-
-
 def test_repeated_key_with_options_that_are_arguments(client: Client) -> None:
     named: dict[str, Any] = {"text": "a", "metadata": {"page": 1}, "idempotency_key": "options"}
-    first = client.call("index", timeout_s=50, **named)
-    assert first.value == ["a", {"page": 1}, 50, "", ""]
+    first = client.call("index", **named)
+    assert first.value == ["a", {"page": 1}, 7, "", ""]
+    # A key that is in the log gets its response, even if a keyword clashes.
     assert client.call("index", timeout_s=60, **named).call_id == first.call_id
-    # Clients of the previous release send their options only as such.
     earlier = client.call_with("index", {"text": "a"}, idempotency_key="earlier", metadata={"a": "b"})
     assert (
         client.call("index", text="a", idempotency_key="earlier", metadata={"a": "b"}).call_id
@@ -158,7 +123,7 @@ def test_repeated_key_with_options_that_are_arguments(client: Client) -> None:
     )
 
 
-def test_unknown_pool_is_an_error_unless_it_is_an_argument(client: Client) -> None:
+def test_unknown_pool_is_an_error(client: Client) -> None:
     with pytest.raises(errors.NotFound, match="no pool named db"):
         client.call("anything", pool="db")
 
@@ -166,21 +131,24 @@ def test_unknown_pool_is_an_error_unless_it_is_an_argument(client: Client) -> No
 def test_declared_options_while_a_pool_starts_and_in_the_log(
     node: LocalCluster, client: Client, gate: Gate, background: ThreadPoolExecutor
 ) -> None:
-    named: dict[str, Any] = {"text": "a", "pool": "slow", "idempotency_key": "k"}
+    named: dict[str, Any] = {"request_id": "r", "idempotency_key": "k"}
     with pool(client, "slow", journal="full", env={"IMPORT_GATE": gate.path}):
-        call = background.submit(client.call, "index", metadata={"lang": "en"}, **named)
+        call = background.submit(client.call, "label", text="a", pool="slow", **named)
+        clash = background.submit(client.call, "index", text="a", pool="slow")
         with pytest.raises(errors.SnakepitError, match="still starting"):
             client.call("index", text="a", pool="slow", timeout_s=1)
         gate.open()
         first = call.result()
-        assert first.value == ["a", {"lang": "en"}, 7, "", "slow"]
-        assert client.call("index", metadata={"lang": "en"}, **named).recorded
+        assert first.value == ["a", "r"]
+        with pytest.raises(errors.Invalid, match="pool is both an option and a parameter"):
+            clash.result()
+        assert client.call("label", text="a", pool="slow", **named).recorded
         with pytest.raises(errors.Invalid, match="other arguments"):
-            client.call("index", metadata={"lang": "de"}, **named)
+            client.call("label", text="b", pool="slow", **named)
         replay = json.loads(command(node, "call", "replay", first.call_id, "-o", "json"))
         assert replay["equal"]
     # The answer outlives its tool.
-    assert client.call("index", metadata={"lang": "en"}, **named).recorded
+    assert client.call("label", text="a", pool="slow", **named).recorded
 
 
 @pytest.mark.parametrize("surface", ["sync", "async"])

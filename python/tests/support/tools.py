@@ -26,7 +26,7 @@ THREE = threading.Barrier(3)
 _POLL_S = 0.005
 
 
-@tool("Give it back.", idempotent=True, cost="low")
+@tool("Give it back.", idempotent=True, metadata={"cost": "low"})
 def echo(value: Any = None, factor: int = 1) -> Any:
     return value
 

@@ -1,4 +1,4 @@
-"""The decorator `durable`, and keywords of `tool` that look like its options."""
+"""The decorator `durable`, and the options that it shares with `tool` and `workflow`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from snakepit import current_job, durable, errors, testing, tool
+from snakepit import current_job, durable, errors, testing, tool, workflow
 
 
 def function() -> Any:
@@ -51,35 +51,37 @@ def test_there_is_no_job_outside_of_a_tool() -> None:
         current_job()
 
 
-@pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize(
-    ("keyword", "way"),
+    ("decorator", "keyword", "way"),
     [
-        ("max_retries", "@durable(retries=…)"),
-        ("retries", "@durable(retries=…)"),
-        ("retrys", "@durable(retries=…)"),
-        ("idempotant", "idempotent=True"),
-        ("serial", "@durable(serial=True)"),
-        ("durable", "use @durable"),
-        ("timeout", "timeout_s"),
-        ("atomic", "session: Transaction"),
-        ("supports_streams", "supports_streaming=True"),
+        (tool, "retries", "@durable(retries=…)"),
+        (tool, "idempotant", "did you mean idempotent?"),
+        (tool, "atomic", "session: Transaction"),
+        (tool, "journal", "a setting of the pool"),
+        (tool, "owner", "metadata={…}"),
+        (durable, "retrys", "did you mean retries?"),
+        (workflow, "idle_timeout_s", "timeout_s"),
     ],
 )
-def test_a_keyword_like_an_option_gets_a_warning_and_stays_metadata(
-    keyword: str, way: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    with testing.connect([tool(**{keyword: 3})(function())]) as client:
-        (warning,) = caplog.messages
-        assert f"the keyword {keyword} of the tool work has no effect" in warning
-        assert way in warning.partition("hint: ")[2]
-        assert client.tools()[0].metadata[keyword] == "3"
-        assert client.call("work").value == 1
-        assert not list(client.jobs())
+def test_an_unknown_keyword_is_refused_with_the_valid_names(decorator: Any, keyword: str, way: str) -> None:
+    with pytest.raises(TypeError, match=f"@{decorator.__name__} has no option {keyword};") as raised:
+        decorator(**{keyword: 3})
+    assert "thread_sensitive, " in str(raised.value)
+    assert way in str(raised.value).partition("hint: ")[2]
 
 
-def test_other_metadata_gets_no_warning(caplog: pytest.LogCaptureFixture) -> None:
-    keywords = "version owner category tags entries series returns team title schema timezone annotations"
-    marked = tool(**{**dict.fromkeys(keywords.split(), "x"), "annotations": {"title": "x"}})(function())
-    testing.connect([marked, durable(name="other", metadata={"serial": "A7"})(function())]).close()
-    assert caplog.messages == []
+@pytest.mark.parametrize("decorator", [tool, durable, workflow])
+def test_version_annotations_and_metadata(decorator: Any) -> None:
+    marked = decorator(version=2, annotations={"read_only_hint": True}, metadata={"retries": 3})
+    with testing.connect([marked(function())]) as client:
+        expected = {"version": "2", "retries": "3", "mcp_annotations": '{"readOnlyHint": true}'}
+        assert client.tools()[0].metadata.items() >= expected.items()
+    for wrong, problem in (({"readOnly": True}, "readOnlyHint"), ({"title": 1}, "a str"), ("x", "is a str")):
+        with pytest.raises(errors.Invalid, match=problem):
+            decorator(annotations=wrong)(function())
+
+
+def test_a_workflow_cannot_opt_out_of_resuming() -> None:
+    decorator: Any = workflow
+    with pytest.raises(errors.Invalid, match="idempotent=False has no effect"):
+        decorator(idempotent=False)

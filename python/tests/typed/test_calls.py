@@ -21,7 +21,8 @@ from tests.typed.tools import Point
 
 @pytest.fixture
 def client() -> Iterator[Any]:
-    with testing.connect(tools) as client:
+    # A typed pool would find wrong results before the caller does.
+    with testing.connect(tools, typed_results=False) as client:
         yield client
 
 
@@ -146,12 +147,13 @@ def test_a_submit_takes_the_options_that_are_no_parameters(client: Any) -> None:
         client.submit(tools.origin, job_name="")
 
 
-def test_a_keyword_that_is_no_option_is_explained(client: Any, caplog) -> None:
-    def flexible(**_: int) -> None:
-        pass
+def test_a_keyword_that_is_no_option_is_explained(client: Any) -> None:
+    def flexible(**arguments: int) -> dict[str, int]:
+        return arguments
 
     with pytest.raises(errors.Invalid, match=r"no argument countdown; the options of a job are .*delay_s"):
         client.submit(tools.origin, countdown=60)
     with snakepit.testing.connect([flexible]) as other:
-        other.submit(flexible, delay_s=60).result()
-    assert "gets delay_s as an argument" in caplog.text
+        with pytest.raises(errors.Invalid, match=r"delay_s could be an option or an argument.*options="):
+            other.submit(flexible, delay_s=60)
+        assert other.submit(JobOptions().bind(flexible), delay_s=60).result() == {"delay_s": 60}

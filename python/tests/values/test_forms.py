@@ -225,9 +225,9 @@ def test_error_names_the_argument_or_variable() -> None:
 
 
 def test_settings_are_converted_too() -> None:
-    constraints = {"choices": list(Color), "min": np.int64(1)}
+    constraints = {"choices": [*Color, np.int64(1)]}
     call = variables.register(Scope("s"), "x", "red", "choice", constraints=constraints)
-    assert json.loads(call.request.constraints_json) == {"choices": ["red"], "min": 1}
+    assert json.loads(call.request.constraints_json) == {"choices": ["red", 1]}
     with pytest.raises(Invalid, match="something in constraints is of type object"):
         variables.register(Scope("s"), "x", 1, constraints={"min": object()})
 

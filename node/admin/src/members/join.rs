@@ -41,7 +41,8 @@ pub struct Joining {
     pub record: Record,
     /// A client of the other nodes.
     client: Client,
-    is_new: bool,
+    /// Whether the node joins for the first time.
+    pub is_new: bool,
     deadline: Instant,
 }
 

@@ -10,11 +10,12 @@ mod parameters;
 pub(crate) mod parsing;
 mod removal;
 pub(crate) mod signals;
+mod unused_flags;
 
-pub(crate) use snakepit_report::times::time_ms;
+pub(crate) use snakepit_report::times::Time;
 
 pub(crate) use self::arguments::{duration, millis, or_unlimited, pair, value};
 pub(crate) use self::globals::{ConsistencyArg, Globals};
-pub(crate) use self::moment::{MomentArg, start_time_ms};
+pub(crate) use self::moment::{MomentArg, start_time_ms, time_ms};
 pub(crate) use self::parameters::Parameters;
 pub(crate) use self::removal::RemovalArgs;

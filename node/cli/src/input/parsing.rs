@@ -7,6 +7,7 @@ use clap::parser::ValueSource;
 use clap::{Command, CommandFactory as _, FromArgMatches as _};
 
 use super::arguments::with_home;
+use super::unused_flags;
 use crate::Cli;
 
 /// How all tokens begin.
@@ -27,6 +28,9 @@ pub(crate) fn parse(
 fn parse_words(words: &[OsString]) -> Result<Cli, clap::Error> {
     let mut command = with_home(Cli::command());
     let parsed = command.try_get_matches_from_mut(words).and_then(|matches| {
+        if let Some(problem) = unused_flags::find(&matches) {
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, problem));
+        }
         let mut cli = Cli::from_arg_matches(&matches)?;
         let source = matches.value_source("timeout");
         cli.globals.is_timeout_given = source != Some(ValueSource::DefaultValue);

@@ -144,7 +144,7 @@ impl<'a> Draft<'a> {
             is_limited_by_pool: true,
             ..CallRequest::default()
         };
-        let (mut blocks, call_id) = if self.spec.only_streams() && !self.spec.is_limited() {
+        let (mut blocks, call_id) = if self.spec.only_streams() && self.spec.durable.is_none() {
             stream(client, call).await
         } else {
             // So the log has the call whatever the journal of its pool is, and reloading the page does not repeat it.

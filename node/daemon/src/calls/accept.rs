@@ -83,7 +83,7 @@ impl Router {
             ..ToolCall::default()
         };
         if !call.request.parameters_if_declared.is_empty() {
-            Box::pin(self.add_declared_arguments(&mut call, false)).await?;
+            Box::pin(self.resolve_keywords(&mut call, context)).await?;
         }
         // Check the length of the pool's name last. If `pool` turned out to be an argument of the tool, it has been
         // removed from the metadata, and the limit doesn't apply.

@@ -1,5 +1,5 @@
-//! Resolves `parameters_if_declared`: client options, such as `pool`, that are passed to a tool only if it has a
-//! parameter with the same name.
+//! Resolves `parameters_if_declared`: the options of a call that were keywords. A tool gets those that it has parameters
+//! for, unless the call is refused for that clash; see `jobs::keywords`.
 //!
 //! They become ordinary arguments before the call is recorded, so the log and the workers of every release see the same
 //! call.
@@ -12,22 +12,43 @@ use super::Router;
 use super::accept::POOL_KEY;
 use super::plan::is_resumed;
 use crate::failure::Failure;
-use crate::telemetry::warnings;
+use crate::jobs::keywords::{clash_message, is_shared};
+use crate::request::RequestContext;
 use crate::tools::placement::candidates;
 
 impl Router {
+    /// Resolves the options of a new call. Fails if one clashes with a parameter, unless the call continues recorded
+    /// work.
+    pub(super) async fn resolve_keywords(
+        &self,
+        call: &mut ToolCall,
+        context: &RequestContext,
+    ) -> Result<(), Failure> {
+        let Some(clash) = self.add_declared_arguments(call, false).await? else {
+            return Ok(());
+        };
+        let is_recorded = context.resumes_job
+            || self.has_job_for_key(call)?
+            || self.is_key_used(call).await?
+            || self.jobs.is_from_earlier_job(context).await?;
+        match is_recorded {
+            true => Ok(()),
+            false => Err(Failure::Invalid(clash_message(call.tool(), &clash))),
+        }
+    }
+
     /// Turns the optional arguments that the tool declares into ordinary ones, and drops the rest. This normally waits
     /// until the tool is known. But if the call's idempotency key is already in the log, the call may not need to run,
-    /// so an unknown tool's arguments are left unresolved, unless `must_run` is set.
+    /// so an unknown tool's arguments are left unresolved, unless `must_run` is set. Returns the first clash.
     pub(super) async fn add_declared_arguments(
         &self,
         call: &mut ToolCall,
         must_run: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<String>, Failure> {
         let mut optional_values = std::mem::take(&mut call.request.parameters_if_declared);
         if is_resumed(call) {
             // A resumed stream takes its arguments from the log.
-            return Ok(());
+            return Ok(None);
         }
         optional_values.retain(|name, _| !call.request.parameters.contains_key(name));
         if !call.idempotency_key.is_empty() {
@@ -46,7 +67,7 @@ impl Router {
             if let Some(pool) = unknown_pool {
                 call.pool = pool;
             }
-            return Ok(());
+            return Ok(None);
         }
         // Both waits are needed: the first records a failure in the journal, but skips calls with an idempotency key.
         self.wait_for_pool(call).await?;
@@ -59,11 +80,10 @@ impl Router {
         }
         for (name, value) in optional_values {
             if declared.contains(&name) {
-                warnings::warn_shared_option(call.tool(), &name);
                 call.request.parameters.entry(name).or_insert(value);
             }
         }
-        Ok(())
+        Ok(declared.into_iter().find(|name| !is_shared(name)))
     }
 
     /// The parameters of a call's tool that satisfy `is_wanted`. If pools disagree, pins the call to the pool that

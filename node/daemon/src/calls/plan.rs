@@ -1,14 +1,14 @@
 //! Decides whether a call runs directly or as a job.
 //!
-//! - A unary call is a job if its tool is durable.
-//! - A stream is a job if its tool is serial, or has a `rate` or `running_max`. It is refused if the client can't follow
-//!   jobs.
+//! - A call or a stream is a job if its tool is durable.
+//! - A client that can't follow jobs gets the items as ordinary chunks. It is refused if the tool is serial, or has a
+//!   `rate` or `running_max`.
 //! - A unary call's idempotency key keeps the plan of its first use, even if the tool has since become durable or
 //!   stopped being durable. Otherwise, a retry could run the tool a second time.
 
 use std::sync::Arc;
 
-use snakepit_pool::{Journal, ToolCall};
+use snakepit_pool::{Journal, Provider, ToolCall};
 
 use super::Router;
 use crate::dispatch::journal::{CallRecorder, track_reads};
@@ -46,9 +46,16 @@ impl Router {
         mode: CallMode,
         context: &RequestContext,
     ) -> Result<CallPlan, Failure> {
+        if call.pool.is_empty() && !context.resumes_job && call.request.resume_call_id.is_empty() {
+            call.pool = self
+                .catalog
+                .choose_pool(call.tool(), &context.origin.worker)?;
+        }
         match mode {
             CallMode::Unary if context.resumes_job => return Ok(CallPlan::Job),
-            CallMode::StreamOrJob if self.is_job_stream(call).await? => return Ok(CallPlan::Job),
+            CallMode::StreamOrJob if self.is_job_stream(call, context).await? => {
+                return Ok(CallPlan::Job);
+            }
             CallMode::Unary => {}
             CallMode::Stream | CallMode::StreamOrJob => call.assignment = Some(Arc::default()),
         }
@@ -66,11 +73,13 @@ impl Router {
                 return Ok(CallPlan::Job);
             }
         } else if is_durable && self.catalog.is_limited(call.tool(), &call.pool) == Some(true) {
-            // This client wouldn't notice if the job restarted.
+            // Such a tool may be atomic, and this client can't be told that its items are provisional.
             return Err(Failure::Refused(format!(
                 "tool {} is serial or has a rate or concurrency limit, so its stream is a job, which this client cannot follow; hint: upgrade the client, set with_job over gRPC, or call the tool without streaming",
                 call.tool()
             )));
+        } else if is_durable && self.streams_as_job(call, context).await? == Some(true) {
+            return Ok(CallPlan::Job);
         }
         track_reads(call, journal);
         Ok(CallPlan::Direct {
@@ -80,7 +89,11 @@ impl Router {
     }
 
     /// Whether a stream is a job, for a client that can follow one. Only such streams may have an idempotency key.
-    async fn is_job_stream(&self, call: &ToolCall) -> Result<bool, Failure> {
+    async fn is_job_stream(
+        &self,
+        call: &ToolCall,
+        context: &RequestContext,
+    ) -> Result<bool, Failure> {
         let has_key = !call.idempotency_key.is_empty();
         let mut needs_job = Some(false);
         if !is_resumed(call) {
@@ -90,15 +103,36 @@ impl Router {
             if has_key && !self.has_job_for_key(call)? {
                 Box::pin(self.catalog.wait_for_called_tool(call)).await?;
             }
-            needs_job = self.catalog.is_limited(call.tool(), &call.pool);
+            needs_job = self.streams_as_job(call, context).await?;
         }
         match needs_job {
             Some(false) if has_key => Err(Failure::Invalid(format!(
-                "tool {} is not serial, so its stream cannot have an idempotency key; hint: omit the key, or submit a job and stream that",
+                "tool {} is not durable, so its stream cannot have an idempotency key; hint: omit the key, or submit a job and stream that",
                 call.tool()
             ))),
             flag => Ok(flag.unwrap_or(has_key)),
         }
+    }
+
+    /// Whether the streams of a call's tool are jobs. `None` if no pool currently has the tool.
+    async fn streams_as_job(
+        &self,
+        call: &ToolCall,
+        context: &RequestContext,
+    ) -> Result<Option<bool>, Failure> {
+        let is_durable_stream = |provider: Provider<'_>| {
+            provider.durable().is_some() && provider.spec.is_some_and(|it| it.supports_streaming)
+        };
+        let (tool, pool) = (call.tool(), &call.pool);
+        let is_durable_stream = self
+            .catalog
+            .read_providers(tool, pool, is_durable_stream)
+            .any(|it| it);
+        // A tool can't wait for a job, so a job without safe defaults keeps its direct streams.
+        if is_durable_stream && !Box::pin(self.jobs.is_from_earlier_job(context)).await? {
+            return Ok(Some(true));
+        }
+        Ok(self.catalog.is_limited(tool, pool))
     }
 
     /// Waits until a call's pool is known, since the pool determines the journal. A failure is recorded as the call's

@@ -19,6 +19,7 @@ use snakepit_raft::Consistency;
 use snakepit_schedule::cron;
 
 use super::Jobs;
+use super::keywords::{Keywords, UNCHECKED_KEY};
 use super::permissions::session_id_taken_error;
 use crate::failure::{Failure, request_id_reused};
 use crate::request::{JOBS_CONFIG, RequestContext, has_jobs_config, stored_or_current};
@@ -35,11 +36,12 @@ pub(crate) const REPLAY_METADATA_KEY: &str = "snakepit.replay";
 /// The metadata key that marks a job as submitted by a streaming call.
 pub(crate) const STREAMED_KEY: &str = "snakepit_streamed";
 
-/// A submit, and whether its tool is serial.
+/// A submit, and what depends on its tool.
 #[derive(Debug)]
 pub(crate) struct ResolvedSubmit {
     pub submit: Submit,
     pub serial: Serial,
+    pub keywords: Keywords,
 }
 
 /// Whether a job must wait for the earlier serial jobs of its session.
@@ -148,7 +150,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
         session_id: &str,
-        submits: Vec<ResolvedSubmit>,
+        mut submits: Vec<ResolvedSubmit>,
     ) -> Result<Vec<SubmitJob>, Failure> {
         if submits.len() > SUBMITS_MAX {
             return Err(Rejection::invalid(format!(
@@ -160,6 +162,12 @@ impl Jobs {
         }
         if submits.is_empty() {
             return Ok(Vec::new());
+        }
+        for resolved in &mut submits {
+            let (submit, keywords) = (&resolved.submit, &mut resolved.keywords);
+            if *keywords != Keywords::Distinct {
+                Box::pin(self.check_keywords(context, session_id, submit, keywords)).await?;
+            }
         }
         let template = self.job_template(context, session_id).await?;
         let now_ms = self.now_ms(context).await?;
@@ -262,7 +270,11 @@ impl Jobs {
     fn prepare_job(
         &self,
         context: &RequestContext,
-        ResolvedSubmit { mut submit, serial }: ResolvedSubmit,
+        ResolvedSubmit {
+            mut submit,
+            serial,
+            keywords,
+        }: ResolvedSubmit,
         mut job: SubmitJob,
         now_ms: u64,
     ) -> Result<(SubmitJob, TextDigests), Failure> {
@@ -288,8 +300,13 @@ impl Jobs {
         let reads_json = context
             .reads_json
             .then(|| (READS_JSON.into(), String::new()));
+        let unchecked =
+            (keywords == Keywords::Unchecked).then(|| (UNCHECKED_KEY.into(), String::new()));
         let undigested_fields = ExecuteToolRequest {
-            metadata: reads_json.into_iter().chain(streamed).collect(),
+            metadata: [reads_json, streamed, unchecked]
+                .into_iter()
+                .flatten()
+                .collect(),
             parameters_if_declared: take(&mut submit.parameters_if_declared),
             ..ExecuteToolRequest::default()
         };

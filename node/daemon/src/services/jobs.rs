@@ -5,7 +5,7 @@ use std::slice;
 
 use snakepit_client::{JobFilter, JobId};
 use snakepit_machine::{
-    Body, Commit, CommitJobs, JobRow, JobRows as _, JobState, PauseJobs, StopOutcome, SubmitJob,
+    Body, Commit, CommitJobs, JobRows as _, JobState, PauseJobs, StopOutcome, SubmitJob,
 };
 use snakepit_proto::bridge::WatchVariablesRequest;
 use snakepit_proto::session::*;
@@ -17,6 +17,7 @@ use super::serve::service;
 use super::sessions::variables::commit_response;
 use super::{Reply, Scope, watch, workflows};
 use crate::failure::Failure;
+use crate::jobs::keywords::Keywords;
 use crate::jobs::{JobExt as _, ResolvedSubmit, Serial, add_job_id_to_error, check_arguments_size};
 use crate::messages::convert::ResponseStream;
 use crate::messages::requests;
@@ -68,7 +69,7 @@ pub(crate) async fn commit_jobs(
     }
     jobs.reject_self_submit(context, &session_id, &submits, false)?;
     let submits = match catalog
-        .resolve_serial_flags(submits.clone(), has_session)
+        .resolve_serial_flags(submits.clone(), has_session, &context.origin.worker)
         .await
     {
         Ok(resolved) => resolved,
@@ -81,7 +82,11 @@ pub(crate) async fn commit_jobs(
                 true => Serial::Provisional,
                 false => Serial::No,
             };
-            let to_resolved = |submit| ResolvedSubmit { submit, serial };
+            let to_resolved = |submit| ResolvedSubmit {
+                submit,
+                serial,
+                keywords: Keywords::Distinct,
+            };
             submits.into_iter().map(to_resolved).collect()
         }
     };
@@ -114,6 +119,7 @@ pub(crate) async fn retry_job(scope: Scope, request: RetryJobRequest) -> Reply<R
         session_id: request.session_id,
         name: request.name,
         position: request.position,
+        force: request.force,
         ..RerunJobRequest::default()
     };
     rerun_job(scope, request).await
@@ -125,9 +131,9 @@ pub(crate) async fn rerun_job(
 ) -> Reply<RetryJobResponse> {
     let (jobs, context) = (&scope.node.jobs, &scope.context);
     request.session_id = jobs.resolve_session(context, &request.session_id).await?;
-    let is_renamed = |job: &JobRow, tool: &str| scope.node.catalog.is_renamed(job, tool);
+    let tools = &*scope.node.catalog;
     Ok((
-        jobs.retry_job(context, &request, &is_renamed).await?,
+        jobs.retry_job(context, &request, tools).await?,
         RetryJobResponse {},
     ))
 }
@@ -135,7 +141,8 @@ pub(crate) async fn rerun_job(
 pub(crate) async fn plan_retry(scope: Scope, mut request: RerunJobRequest) -> Reply<RetryPlan> {
     let (jobs, context) = (&scope.node.jobs, &scope.context);
     request.session_id = jobs.resolve_session(context, &request.session_id).await?;
-    jobs.plan_retry(context, &request).await
+    let tools = &*scope.node.catalog;
+    jobs.plan_retry(context, &request, tools).await
 }
 
 pub(crate) async fn cancel_jobs(
@@ -145,8 +152,9 @@ pub(crate) async fn cancel_jobs(
     let (jobs, context) = (&scope.node.jobs, &scope.context);
     let session_id = jobs.resolve_session(context, &request.session_id).await?;
     let (names, outcome) = (request.names, StopOutcome::Cancelled);
+    let (position, is_workflow) = (request.position, scope.node.catalog.workflow_test());
     let (index, cancelled) = jobs
-        .cancel_jobs(context, &session_id, names, request.position, outcome)
+        .cancel_jobs(context, &session_id, names, position, outcome, &is_workflow)
         .await?;
     Ok((index, CancelJobsResponse { cancelled }))
 }
@@ -155,8 +163,9 @@ pub(crate) async fn stop_job(scope: Scope, request: StopJobRequest) -> Reply<Sto
     let (jobs, context) = (&scope.node.jobs, &scope.context);
     let session_id = jobs.resolve_session(context, &request.session_id).await?;
     let (names, outcome) = (vec![request.name], StopOutcome::Requested);
+    let (position, is_workflow) = (request.position, scope.node.catalog.workflow_test());
     let (index, unfinished_jobs) = jobs
-        .cancel_jobs(context, &session_id, names, request.position, outcome)
+        .cancel_jobs(context, &session_id, names, position, outcome, &is_workflow)
         .await?;
     let stopped = !unfinished_jobs.is_empty();
     Ok((index, StopJobResponse { stopped }))

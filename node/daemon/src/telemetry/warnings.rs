@@ -1,6 +1,6 @@
 //! Rate-limited warnings about likely mistakes in how tools are written or called.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -40,23 +40,6 @@ fn is_due(logged: &mut WarningTimes, tool: &str, now: Instant) -> bool {
     }
     logged.insert(tool.to_owned(), now);
     true
-}
-
-/// The most tools that a node warns about for shared options.
-const SHARED_OPTION_TOOLS_MAX: usize = 1_000;
-
-static SHARED_OPTION_TOOLS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-
-/// Warns, once per tool, that a keyword is both an option of the call and an argument of the tool.
-pub(crate) fn warn_shared_option(tool: &str, option: &str) {
-    let mut reported = SHARED_OPTION_TOOLS.locked();
-    if reported.len() < SHARED_OPTION_TOOLS_MAX && reported.insert(tool.to_owned()) {
-        tracing::warn!(
-            tool,
-            option,
-            "a keyword was used both as an option of the call and as an argument of the tool; hint: to keep them apart, pass `options=`, or use call_with, stream_with or submit_with"
-        );
-    }
 }
 
 #[cfg(test)]

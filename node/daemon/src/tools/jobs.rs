@@ -20,6 +20,7 @@ use snakepit_raft::{Held, PoolState, ToolState, WaitReason, admit};
 use super::placement::{WorkerDirectory as _, candidates};
 use super::{Catalog, rate_limit};
 use crate::failure::Failure;
+use crate::jobs::keywords::{Keywords, find_clash, is_shared};
 use crate::jobs::{JobExt as _, Parameters, ResolvedSubmit, Serial, arguments};
 
 /// How long a submit waits for starting pools. After that, it is accepted and the job waits instead.
@@ -30,12 +31,18 @@ const CLAIM_AGE_MAX_MS: u64 = 2_000;
 
 impl Catalog {
     /// Like [`Self::resolve_serial_flags_unvalidated`], but validates the arguments. Submits that name a pool skip this
-    /// check, so that a caller can be deployed before the tool it uses.
+    /// check, so that a caller can be deployed before the tool it uses. `sender` is as in [`Self::choose_pool`].
     pub(crate) async fn resolve_serial_flags(
         &self,
-        submits: Vec<Submit>,
+        mut submits: Vec<Submit>,
         has_session: bool,
+        sender: &str,
     ) -> Result<Vec<ResolvedSubmit>, Failure> {
+        for submit in submits.iter_mut().filter(|submit| submit.pool.is_empty()) {
+            // A chosen pool would make an equal job look different, and `replace` would then cancel it.
+            let sender = if submit.replace { "" } else { sender };
+            submit.pool = self.choose_pool(&submit.tool, sender)?;
+        }
         let resolved = self
             .resolve_serial_flags_unvalidated(submits, has_session)
             .await?;
@@ -57,7 +64,7 @@ impl Catalog {
     fn is_fleet_updating(&self, tool: &str) -> bool {
         let is_fleet = |provider: Provider<'_>| provider.kind == PoolKind::Fleet;
         self.read_providers(tool, "", is_fleet).any(|is| is)
-            && self.external_codes(tool, "").len() > 1
+            && (self.has_reconnecting_code(tool, "") || self.external_codes(tool, "").len() > 1)
     }
 
     /// The parameters of each deployed version of a tool. The result is empty if any version accepts arbitrary
@@ -92,11 +99,35 @@ impl Catalog {
             };
             serial_by_tool_and_pool.insert(key, serial);
             resolved.push(ResolvedSubmit {
+                keywords: self.compare_keywords(&submit),
                 submit,
                 serial: if has_session { serial } else { Serial::No },
             });
         }
         Ok(resolved)
+    }
+
+    /// Compares the options of a submit that were keywords with the parameters of each version of its tool.
+    fn compare_keywords(&self, submit: &Submit) -> Keywords {
+        let options = &submit.parameters_if_declared;
+        if options.keys().all(|name| is_shared(name)) {
+            return Keywords::Distinct;
+        }
+        let clashes_in = |pool: &str, options| -> Vec<_> {
+            let find = |provider: Provider<'_>| find_clash(provider.spec?, options);
+            self.read_providers(&submit.tool, pool, find).collect()
+        };
+        let clashes = clashes_in(&submit.pool, options);
+        if !clashes.is_empty() {
+            let clash = clashes.into_iter().flatten().next();
+            return clash.map_or(Keywords::Distinct, Keywords::Clash);
+        }
+        // If `pool` was meant as an argument, the job would wait forever for a pool of that name.
+        let pool_option = options.get_key_value("pool");
+        let pool_option =
+            BTreeMap::from_iter(pool_option.map(|(name, any)| (name.clone(), any.clone())));
+        let clash = clashes_in("", &pool_option).into_iter().flatten().next();
+        clash.map_or(Keywords::Unchecked, Keywords::Clash)
     }
 
     /// Whether the jobs of a tool must run one at a time per session.
@@ -159,6 +190,14 @@ impl Catalog {
             )
             .into(),
         })
+    }
+
+    /// Tells whether any eligible pool has a job's tool as a workflow.
+    pub(crate) fn workflow_test(&self) -> impl Fn(&snakepit_machine::JobRow) -> bool + Sync {
+        |job| {
+            let mut flags = self.read_providers(&job.tool, &job.pool, crate::runner::is_workflow);
+            flags.any(|is_workflow| is_workflow)
+        }
     }
 
     /// Whether any eligible pool marks the tool as serial. `None` if no pool currently has the tool.
@@ -254,6 +293,7 @@ impl Catalog {
 
     /// Fills in why each ready job hasn't started, unless it already has a reason.
     pub(crate) async fn explain_ready_jobs(&self, jobs: &mut [Job]) -> Result<(), Failure> {
+        self.explain_stranded_retries(jobs).await?;
         let mut reasons = BTreeMap::new();
         let needs_reason = |job: &&mut Job| job.is_in(JobState::Ready) && job.reason.is_empty();
         for job in jobs.iter_mut().filter(needs_reason) {

@@ -111,8 +111,9 @@ class Client:
 
         Use `options` to set the timeout, pool, idempotency and more. If you omit `options`, you can pass them
         as keywords instead: ``call("train", pool="gpu", x=1)``. If the tool has a parameter with the same
-        name as such an option, it receives the value too. Use `call_with` to keep options and arguments
-        separate, or to pass an argument named `session` or `options`.
+        name as such an option, the call raises Invalid: pass `options`, so that every keyword is an argument.
+        Only `idempotency_key` and `request_id` can be both. Use `call_with` to pass an argument named
+        `session` or `options`.
 
         For a typed call, pass the function instead of its name: ``call(step, session, rate=0.2)``. Arguments
         can then be positional, and type checkers verify them. The result is converted to the tool's return
@@ -141,7 +142,7 @@ class Client:
         **named: Unpack[NamedOptions],
     ) -> CallResult:
         """Like `call`, but takes the tool's arguments as a mapping, so they can't clash with options."""
-        options = tools.for_user_of(_scope_of(session), replace(options, **named) if named else options)
+        options = tools.for_user_of(_scope_of(session), tools.merge(options, named))
         call = tools.call(tool, arguments, _id_of(session), options)
         request_id, began = options.request_id or random_uuid(), time.monotonic()
         try:
@@ -199,8 +200,8 @@ class Client:
         raised. If a node fails and the pool's `journal` setting is `full`, the stream either resumes without
         gaps or duplicates, or raises an error that explains why it can't.
 
-        A tool with `serial`, `rate` or `running_max` runs as a job, as in `Job.stream`. Only this accepts
-        an `idempotency_key`.
+        A durable tool runs as a job, as in `Job.stream`, and continues if you close the iterator. Only such a
+        stream accepts an `idempotency_key`.
 
         Options and arguments work as in `call`; see also `stream_with`. If you pass the function instead of
         its name, values are converted to the type it yields.
@@ -218,7 +219,7 @@ class Client:
         options, arguments = tools.separate_options(options, arguments, stream=True)
         options = tools.for_user_of(_scope_of(session), options)
         call = tools.stream(tool, arguments, _id_of(session), options)
-        # Only the node knows whether the tool is serial. For other tools, this is an ordinary argument.
+        # Only the node knows whether the tool is durable. For other tools, this is an ordinary argument.
         call.request.job_key = job_key
         return ToolStream(self._endpoints, call, options)
 
@@ -232,7 +233,7 @@ class Client:
         **named: Unpack[NamedOptions],
     ) -> ToolStream:
         """Like `stream`, but takes the tool's arguments as a mapping, so they can't clash with options."""
-        options = tools.for_user_of(_scope_of(session), replace(options, **named) if named else options)
+        options = tools.for_user_of(_scope_of(session), tools.merge(options, named))
         call = tools.stream(tool, arguments, _id_of(session), options)
         return ToolStream(self._endpoints, call, options)
 
@@ -264,8 +265,8 @@ class Client:
 
         If you omit `options`, you can pass any option except `principal` as a keyword:
         ``submit("train", delay_s=60, x=1)``. If the tool has a parameter with the same name as such an
-        option, it receives the value too. Use `submit_with` to keep options and arguments separate, or to
-        pass an argument named `session` or `options`.
+        option, the submit raises Invalid: pass `options`, so that every keyword is an argument. Only
+        `job_name` can be both. Use `submit_with` to pass an argument named `session` or `options`.
 
         Raises NotFound if the tool doesn't exist, and Invalid for unknown or missing arguments. Both checks
         are skipped if you specify `pool`.
@@ -356,20 +357,22 @@ class Client:
         since: datetime | None = None,
         until: datetime | None = None,
         from_step: str | int | None = None,
-        skip_risky: bool = False,
+        force: bool = False,
+        skip_risky: bool | None = None,
         dry_run: bool = False,
     ) -> RetriedJobs:
         """Retry the jobs that match the filters of `jobs`, by default failed ones, children before parents.
 
-        Pass at least one filter, and no empty one. `skip_risky` leaves out the jobs that `Job.retry` would
-        refuse with it, and lists them in the result's `skipped`.
+        Pass at least one filter, and no empty one. Without `force`, this skips the risky jobs that
+        `Job.retry` would refuse, and raises Refused after retrying the others. With `skip_risky=True`, it
+        only lists them in the result's `skipped`. `skip_risky=False` means `force`.
 
         With `from_step`, jobs that haven't reached that step are left alone; see
         `Job.retry`. Returns the changed jobs as they were before, or with `dry_run` the selected ones. If a
         job can't be changed, this goes on with those that don't depend on it, and then raises its error.
         """
         filters = job_lists.Filters(state, tool, name, reason, since, until, user)
-        retry = Retry(jobs.step_text(from_step), skip_risky)
+        retry = Retry(jobs.step_text(from_step), skip_risky, force)
         return self._sender.run(
             job_lists.retry_all(_scope_for_changes(session), filters, retry, dry_run=dry_run)
         )
@@ -495,14 +498,22 @@ class Client:
         *,
         expected_version: int = 0,
         create_only: bool = False,
+        allow_secrets: bool = False,
     ) -> int:
         """Create a worker pool on all nodes, or replace its definition. Returns the new version.
 
         `definition` holds pool settings such as `adapter` and `size`; see docs/reference/settings.md. Raises
         Conflict if `expected_version` doesn't match the current version, and AlreadyExists if `create_only`
-        is set and the pool exists.
+        is set and the pool exists. The event log keeps the definition forever, so a variable in `env` whose
+        name suggests a secret raises Invalid, unless you pass `allow_secrets`.
         """
-        call = pools.put(name, definition, expected_version=expected_version, create_only=create_only)
+        call = pools.put(
+            name,
+            definition,
+            expected_version=expected_version,
+            create_only=create_only,
+            allow_secrets=allow_secrets,
+        )
         return self._sender.send(call)
 
     def remove_pool(self, name: str) -> bool:
@@ -537,8 +548,8 @@ class Client:
     ) -> Session:
         """Create a session. If it already exists, return it unchanged.
 
-        - `ttl_s`: the session expires this many seconds after its last use. Defaults to 30 days or the node's
-          default TTL, whichever is longer, capped at the cluster's limit. Pass 0 to use the node's default.
+        - `ttl_s`: the session expires this many seconds after its last use. By default it doesn't expire. If
+          the node has `session.default_ttl_s`, that applies, but at least 30 days, unless you pass 0.
         - `enable_caching`: let nodes serve reads without contacting the leader, from data that is at most
           `cache_ttl_s` seconds old (0 means 5 s).
         - `enable_telemetry`: make nodes log every request for this session.

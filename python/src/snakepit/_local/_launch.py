@@ -173,7 +173,7 @@ class Launch:
         elif settings.base_port:
             arguments += ["--base-port", str(settings.base_port)]
         arguments += ["--workers", str(settings.workers if settings.adapter else 0)]
-        if settings.adapter:
+        if settings.adapter and settings.workers:
             arguments += ["--adapter", settings.adapter, "--python", settings.python or sys.executable]
         return [*arguments, "--wait", f"{max(1, int(settings.start_timeout_s))}s"]
 

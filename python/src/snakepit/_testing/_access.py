@@ -49,7 +49,7 @@ def validate(document: str) -> None:
     """Raise Invalid unless the document is empty or a set of rules."""
     for action, rule in json.loads(document or "{}").items():
         if action not in ("read", "write", "watch") or not _is_rule(rule):
-            hint = 'send {"write": {"principals": ["alice"]}}'
+            hint = "the actions are read, write and watch, and each has lists of principals and tools"
             raise Invalid(f"access_control_json is not a set of rules: {action} is invalid", hint=hint)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 import json
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final
 
 from snakepit._proto.session_v1_pb2 import Submit
@@ -27,6 +27,17 @@ OPTIONS: Final = {
 }
 _TOOL_OPTIONS: Final = ("serial", "running_max", "rate")
 _SIMILARITY_MIN: Final = 0.7
+# These identify the work, so a tool that declares one gets the option's value.
+_SHARED_OPTIONS: Final = ("idempotency_key", "request_id", "job_name")
+
+
+def check_keywords(options: Container[str], spec: ToolSpec) -> None:
+    """Raise Invalid if an option that was a keyword is also a parameter of the tool."""
+    for name in (parameter.name for parameter in spec.parameters):
+        if name in options and name not in _SHARED_OPTIONS:
+            problem = f"{name} is both an option and a parameter of tool {spec.name}, so the tool did not run"
+            hint = "pass options=CallOptions(...) or JobOptions(...); every other keyword is then an argument"
+            raise Invalid(f"{problem}; hint: {hint}", hint=hint)
 
 
 def check_arguments(submit: Submit, spec: ToolSpec, *, has_session: bool) -> None:

@@ -13,6 +13,7 @@ from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ExecuteToolR
 from snakepit._tools import _origins
 from snakepit._transport import _trace_context
 from snakepit.errors import Invalid
+from snakepit.worker._jobs._items import STREAMED
 
 
 @dataclass
@@ -79,7 +80,7 @@ def identity(submit: Submit) -> Submit:
     common = copy.deepcopy(submit)
     common.replace = False
     common.ClearField("parameters_if_declared")
-    for key in (_trace_context.PARENT, _trace_context.STATE, _origins.KEY):
+    for key in (_trace_context.PARENT, _trace_context.STATE, _origins.KEY, STREAMED):
         common.metadata.pop(key, None)
     for value in common.parameters.values():
         if value.type_url.endswith((".map", ".list")):

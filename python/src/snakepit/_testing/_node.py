@@ -24,6 +24,7 @@ from snakepit._proto.session_v1_pb2 import (
 from snakepit._proto.worker_v1_pb2 import JobAttempt, Progress
 from snakepit._running import StopRequest, current
 from snakepit._testing import _access, _support
+from snakepit._testing._arguments import check_keywords
 from snakepit._testing._call_keys import CallKeys, as_submit, identity, key_reused
 from snakepit._testing._endpoints import AsyncMemoryEndpoints, MemoryEndpoints, replacing
 from snakepit._testing._job_streams import JobStream
@@ -36,6 +37,7 @@ from snakepit._transport._base_endpoints import BaseEndpoints
 from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._methods import A, Method, Q
 from snakepit._values import _encoding
+from snakepit.worker._jobs._items import STREAMED
 
 if TYPE_CHECKING:
     from snakepit.worker._calls._invocation import Invocation
@@ -92,7 +94,8 @@ class Node:
             return self._call(method, request, cause)
         if invocation is not None and isinstance(request, GetStepRequest | PutStepRequest):
             with self._memory.lock:
-                return self.jobs.running(invocation.call.job, invocation.call.call_id).answer_step(request)
+                job = self.jobs.running(invocation.call.job, invocation.call.call_id)
+                return self.jobs.answer_step(job, request)
         if invocation is None or invocation.job is None or method.name.startswith(_READS):
             return self._answer_about_state(method, request, cause)
         with self._memory.lock:
@@ -128,11 +131,10 @@ class Node:
         return response
 
     def _route(self, request: pb.ExecuteToolRequest) -> pb.ToolSpec | None:
-        """The tool of a call. Raises NotFound if the call names another pool."""
+        """The tool of a call. Raises NotFound if the call names another pool, and Invalid for a clash."""
         spec = self._worker.find(request.tool_name)
-        declares_pool = spec is not None and any(parameter.name == "pool" for parameter in spec.parameters)
-        if declares_pool and "pool" in request.parameters_if_declared:
-            return spec
+        if spec is not None:
+            check_keywords(request.parameters_if_declared, spec)
         name = request.metadata.get("pool", "")
         self.pool.check_name(name)
         if not self.pool.serves(name):
@@ -216,13 +218,14 @@ class Node:
         if request.resume_call_id:
             raise errors.Invalid("the in-memory node has no journal, so it cannot resume a call")
         spec = self._route(request)
-        if spec is None or not (spec.durable.serial or spec.durable.rate_runs or spec.durable.running_max):
+        if spec is None or not _streams_as_job(spec):
             if request.with_job and "idempotency_key" in request.metadata:
                 problem = (
-                    f"tool {request.tool_name} is not serial, so its stream cannot have an idempotency key"
+                    f"tool {request.tool_name} is not durable, so its stream cannot have an idempotency key"
                 )
                 raise errors.Invalid(problem, hint="omit the key, or submit a job and stream that")
             return self._worker.stream(request, self._accept(method, request))
+        request.metadata[STREAMED] = ""
         if request.job_key:
             request.metadata["idempotency_key"] = request.job_key
             request.parameters_if_declared["idempotency_key"].CopyFrom(request.parameters["idempotency_key"])
@@ -260,3 +263,9 @@ class Node:
 
     def _caller(self, method: Method[Any, Any]) -> str:
         return _access.checked_principal(dict(method.metadata).get(_methods.PRINCIPAL, self._principal))
+
+
+def _streams_as_job(spec: pb.ToolSpec) -> bool:
+    rules = spec.durable
+    is_limited = bool(rules.serial or rules.rate_runs or rules.running_max)
+    return is_limited or (spec.HasField("durable") and spec.supports_streaming)

@@ -12,6 +12,7 @@ from typing import Any
 from snakepit._local._project import Project
 from snakepit._offers.source import Source, create_host
 from snakepit._testing import _support
+from snakepit._testing._settings import check_settings
 from snakepit.errors import Invalid
 from snakepit.worker._host import Host
 from snakepit.worker._runtime._settings import CONCURRENCIES, INSTANCES, SLOTS_MAX
@@ -25,7 +26,7 @@ class Pool:
             raise Invalid("there are no tools to test", hint="pass project=__file__, or an adapter")
         settings = {} if project is None else project.settings
         _validate(settings)
-        _support.check_settings(settings)
+        check_settings(settings)
         self.project = project
         self.name = "" if project is None else project.name
         self.slots: int = settings.get("slots", 1)
@@ -33,7 +34,7 @@ class Pool:
         self.call_timeout_s: float = settings.get("call_timeout_ms", math.inf) / 1000
         self._adapter = settings["adapter"] if adapter is None else adapter
         self._instance = settings.get("instance") if settings.get("instance") in INSTANCES else None
-        self._typed_results = settings.get("typed_results", False) if typed_results is None else typed_results
+        self._typed_results = settings.get("typed_results", True) if typed_results is None else typed_results
 
     def load(self) -> Host:
         """Load the adapter."""
@@ -77,6 +78,7 @@ def _validate(settings: Mapping[str, Any]) -> None:
         "concurrency": settings.get("concurrency") in CONCURRENCIES,
         "instance": settings.get("instance") in ("adapter", *INSTANCES),
         "typed_results": isinstance(settings.get("typed_results"), bool),
+        "cancel_yield_ms": settings.get("cancel_yield_ms") == settings.get("cancel_grace_ms"),
         "call_timeout_ms": isinstance(settings.get("call_timeout_ms"), int),
         "env": isinstance(env, dict) and all(isinstance(value, str) for value in env.values()),
     }

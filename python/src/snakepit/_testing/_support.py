@@ -9,7 +9,6 @@ import dataclasses
 import time
 import warnings
 from collections.abc import Iterable, Mapping
-from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from google.protobuf.message import Message
@@ -74,15 +73,16 @@ FIELDS: Final = {
     "StreamJobRequest": "session_id name offset",
     "CancelJobsRequest": "session_id names position",
     "StopJobRequest": "session_id name position",
-    "RetryJobRequest": "session_id name position",
-    "RerunJobRequest": "session_id name position from_step skip_risky",
+    "RetryJobRequest": "session_id name position force",
+    "RerunJobRequest": "session_id name position from_step skip_risky force",
     "PauseJobsRequest": "node paused",
     "GetStepRequest": "digest",
-    "PutStepRequest": "digest step result",
+    "PutStepRequest": "digest step result consumed",
     "AnswerJobRequest": "session_id name question value",
     "LoadJournalRequest": "",
     "AppendJournalRequest": "length entries commit",
-    "PollWaitsRequest": "waits",
+    "PollWaitsRequest": "waits skip_consumed signal",
+    "Signal": "variable by position",
     "StepResult": "value binary_value",
 }
 _HEADERS: Final = (
@@ -91,24 +91,14 @@ _HEADERS: Final = (
     _methods.CONSISTENCY,
     _methods.ARRAYS,
     "x-snakepit-sessions",
+    # Sessions never expire in memory.
+    "x-snakepit-use",
 )
 # Most call options travel in the request's metadata, next to the caller's own keys.
 _UNSUPPORTED_CALL_OPTIONS: Final = {option.name for option in dataclasses.fields(CallOptions)} - {
     *("pool", "idempotent", "idempotency_key", "correlation_id"),
     *("timeout_s", "request_id", "metadata", "principal", "wait"),
 }
-_SETTINGS: Final = (
-    *("adapter", "slots", "concurrency", "instance", "typed_results", "env", "call_timeout_ms"),
-    # These describe the machines, which the test's own process stands in for.
-    *("size", "labels", "placement", "python", "venv", "env_file*", "start*", "preload", "journal"),
-    # These only matter when workers crash, stop or are all busy.
-    *("retr*", "breaker_*", "taint_*", "backoff_*", "heartbeat_*", "reconnect_ms", "cancel_*", "drain_*"),
-    *("queue_*", "slots_for_calls", "credits_per_slot"),
-    # These only matter for deploys.
-    "protect_jobs*",
-    # Schedules never fire in a test, which submits their tools instead.
-    "schedules",
-)
 
 
 def warn(difference: str, hint: str = _HINT) -> None:
@@ -170,13 +160,6 @@ def check_size(size: int) -> None:
     if size > _VALUE_BYTES_MAX:
         difference = f"stores a value of {size} bytes, but a cluster's default limit is {_VALUE_BYTES_MAX}"
         warn(difference, "split the value, or raise limits.value_bytes_max")
-
-
-def check_settings(settings: Iterable[str]) -> None:
-    """Warn about each unsupported pool setting of a project."""
-    for name in settings:
-        if not any(fnmatchcase(name, pattern) for pattern in _SETTINGS):
-            warn(f"ignores the setting {name}")
 
 
 class Timeout:

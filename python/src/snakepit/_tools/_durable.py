@@ -3,14 +3,32 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, TypeVar, overload
 
-from snakepit._running import StopRequest, WorkflowBody, current, workflow_body, workflow_step
+from snakepit._keywords import checks_options
+from snakepit._running import (
+    StopRequest,
+    WorkflowBody,
+    current,
+    has_safe_defaults,
+    workflow_body,
+    workflow_step,
+)
 from snakepit._tools._callables import is_stream
-from snakepit._tools._tool import F, ToolMetadata, attach, describe, metadata_of, refuse_second_mark
+from snakepit._tools._direct_calls import guarded
+from snakepit._tools._tool import (
+    F,
+    ToolMetadata,
+    attach,
+    describe,
+    merge_metadata,
+    metadata_of,
+    refuse_second_mark,
+)
 from snakepit._values._durations import to_count, to_ms
 from snakepit.errors import Invalid, Refused
 
@@ -59,11 +77,13 @@ def durable(
     supports_streaming: bool | None = None,
     required_variables: Sequence[str] = (),
     thread_sensitive: bool = False,
+    version: object = None,
     annotations: object = None,
     metadata: Mapping[str, object] | None = None,
 ) -> Callable[[F], F]: ...
 
 
+@checks_options()
 def durable(
     description: Any = "",
     *,
@@ -79,10 +99,11 @@ def durable(
     supports_streaming: bool | None = None,
     required_variables: Sequence[str] = (),
     thread_sensitive: bool = False,
+    version: object = None,
     annotations: object = None,
     metadata: Mapping[str, object] | None = None,
 ) -> Any:
-    """Define a durable tool, whose ordinary calls also run as jobs. Use it instead of `tool`.
+    """Define a durable tool, whose calls and streams also run as jobs. Use it instead of `tool`.
 
     - `serial`: run all serial tools in a session one at a time, in order.
     - `running_max`: the cluster-wide concurrency limit for this tool's jobs. 0 means unlimited.
@@ -97,8 +118,7 @@ def durable(
     override the delay before the next retry, give the exception a `retry_after_s` attribute. To wait without
     using a retry, raise `RetryLater`.
 
-    The other arguments are the same as for `tool`, except that custom metadata goes in `metadata` instead of
-    extra keywords.
+    The other arguments are the same as for `tool`.
     """
     rules: dict[str, Any] = {
         "serial": bool(serial),
@@ -121,13 +141,13 @@ def durable(
             required_variables=required_variables,
             thread_sensitive=thread_sensitive,
             idempotent=idempotent,
-            metadata={**(metadata or {}), **({} if annotations is None else {"annotations": annotations})},
+            metadata=merge_metadata(metadata, version=version, annotations=annotations),
         )
         if metadata_of(getattr(function, "__func__", function)) is not None:
             refuse_second_mark(plain.name)
         shared = {field.name: getattr(plain, field.name) for field in fields(plain)}
         if idle_timeout_s is None:
-            return attach(function, DurableMetadata(**shared, **rules))
+            return guarded(attach(function, DurableMetadata(**shared, **rules)))
         if not plain.supports_streaming and not is_stream(function):
             raise Invalid(f"{plain.name} has idle_timeout_s, but is no generator", hint="use timeout_s")
         return attach(function, StreamMetadata(**shared, **rules))
@@ -190,8 +210,8 @@ class CurrentJob(_Stoppable):
     """The job that the current tool is running in. `attempt` starts at 1; `due_at` is when it became due.
 
     Pass `idempotency_key` to external systems so that they can deduplicate side effects. The key is stable
-    across attempts and `Job.retry`, and each run of a cron job gets a new one. In a workflow, each call of a
-    step has its own key.
+    across attempts and `Job.retry`, and each run of a cron job gets a new one. Each call of a step has its
+    own key. In a workflow, only steps may read it.
     """
 
     id: str
@@ -220,11 +240,23 @@ class CurrentJob(_Stoppable):
 
 
 def _expose_key_reads() -> None:
-    """Read the field through a function, which the check for mistakes in workflows can see."""
+    """Let the key depend on the code that reads it, even if the object was created outside a step."""
     slot = vars(CurrentJob)["idempotency_key"]
 
     def idempotency_key(job: CurrentJob) -> Any:
-        return slot.__get__(job)
+        call = current.get()
+        is_running = call is not None and call.job is not None and call.job.id == job.id
+        # These compare, copy or print all fields.
+        reader = str(sys._getframe(1).f_globals.get("__name__")).partition(".")[0]
+        is_generic = reader == "snakepit" or reader in sys.stdlib_module_names
+        if call is None or not is_running or is_generic or not has_safe_defaults():
+            return slot.__get__(job)
+        if (body := workflow_body.get()) is not None:
+            body.refuse(
+                "the workflow reads the job's idempotency_key, which all its steps and rounds would share",
+                "read it inside the step, or use current_job().id as a reference",
+            )
+        return call.step_idempotency_key() or slot.__get__(job)
 
     setattr(CurrentJob, slot.__name__, property(idempotency_key, slot.__set__))
 
@@ -245,7 +277,7 @@ def current_job(default: Any = _NO_DEFAULT) -> Any:
     job = None if call is None else call.job
     if call is not None and job is not None:
         due_at = datetime.fromtimestamp(job.due_ms / 1000, UTC)
-        key = (workflow_step.get() or job).idempotency_key
+        key = call.step_idempotency_key() or job.idempotency_key
         found = CurrentJob(job.id, job.attempt, due_at, key)
         object.__setattr__(found, "_stop_request", call.stop_request)
         return found
@@ -258,6 +290,14 @@ def current_job(default: Any = _NO_DEFAULT) -> Any:
         "there is no job, because this is an ordinary call",
         hint="submit the tool, mark it with @durable, or use current_job(default=None)",
     )
+
+
+def shared_key() -> str:
+    """The key of the current job, even inside one of its steps. Only a workflow's step has another."""
+    call = current.get()
+    assert call is not None  # noqa: S101
+    assert call.job is not None  # noqa: S101
+    return (workflow_step.get() or call.job).idempotency_key
 
 
 def set_result(value: object) -> None:

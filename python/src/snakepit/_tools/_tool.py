@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NoReturn, TypeVar, overload
 
+from snakepit._keywords import checks_options, describe_unknown
 from snakepit._stored_paths import keep_stored_path
 from snakepit._tools._annotations import annotations_of
 from snakepit._tools._callables import BOUND, annotated, doc_of, is_stream, name_of, parameters_of
@@ -29,6 +30,31 @@ SESSION_PARAMETERS: Final = ("session", "ctx")
 _SESSION_NAMES: Final = ("Session", "AsyncSession", "Transaction", "AsyncTransaction")
 # The code of all tools except workflows, by its id. A workflow must not call these as functions.
 tool_codes: Final[dict[int, types.CodeType]] = {}
+# The annotations that nodes send to MCP clients, and their types.
+_ANNOTATIONS: Final = {
+    "title": str,
+    **dict.fromkeys(("readOnlyHint", "destructiveHint", "idempotentHint", "openWorldHint"), bool),
+}
+# Options that exist, but not on `tool`.
+_ELSEWHERE: Final = {
+    **{
+        name: f"use @durable({name}=…) in place of @tool"
+        for name in (
+            "serial",
+            "running_max",
+            "rate",
+            "retries",
+            "retry_delay_s",
+            "timeout_s",
+            "idle_timeout_s",
+        )
+    },
+    "max_retries": "use @durable(retries=…) in place of @tool",
+    "timeout": "use @durable(timeout_s=…) in place of @tool, or pass timeout_s to the call",
+    "atomic": "give the tool the parameter `session: Transaction`",
+    "pool": "pass pool to call or submit",
+    "journal": "journal is a setting of the pool",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,10 +85,13 @@ def tool(
     required_variables: Sequence[str] = (),
     thread_sensitive: bool = False,
     idempotent: bool = False,
-    **metadata: object,
+    version: object = None,
+    annotations: object = None,
+    metadata: Mapping[str, object] | None = None,
 ) -> Callable[[F], F]: ...
 
 
+@checks_options(_ELSEWHERE)
 def tool(
     description: Any = "",
     *,
@@ -71,7 +100,9 @@ def tool(
     required_variables: Sequence[str] = (),
     thread_sensitive: bool = False,
     idempotent: bool = False,
-    **metadata: object,
+    version: object = None,
+    annotations: object = None,
+    metadata: Mapping[str, object] | None = None,
 ) -> Any:
     """Mark a function, method or other callable as a tool. You can still call it directly.
 
@@ -79,10 +110,11 @@ def tool(
     - `description`: defaults to the docstring, where a section such as `Args:` describes the parameters.
     - `supports_streaming`: defaults to True for generators and functions that return iterators.
     - `idempotent`: allow a call to run again if its worker dies.
+    - `version`: your own label for this code, which the log records as `tool_version`.
     - `annotations`: hints for MCP clients, such as ``{"readOnlyHint": True}``.
+    - `metadata`: your own keys, which clients see as strings when they list the tools.
 
-    Other keywords are stored as string metadata. The worker logs a warning for any that look like options,
-    such as `retries`, which belongs to `durable`.
+    Any other keyword raises TypeError. For `retries` and other options of jobs, use `durable`.
 
     Callers pass arguments by name, so a positional-only parameter raises Invalid.
     """
@@ -97,7 +129,7 @@ def tool(
             required_variables=required_variables,
             thread_sensitive=thread_sensitive,
             idempotent=idempotent,
-            metadata=metadata,
+            metadata=merge_metadata(metadata, version=version, annotations=annotations),
         )
         earlier = metadata_of(getattr(function, "__func__", function))
         if earlier is not None and type(earlier) is not ToolMetadata:
@@ -105,6 +137,11 @@ def tool(
         return attach(function, marked)
 
     return mark(description) if is_bare else mark
+
+
+def merge_metadata(metadata: Mapping[str, object] | None, **options: object) -> dict[str, object]:
+    """A decorator's `metadata`, with the options that are stored in it."""
+    return {**(metadata or {}), **{name: value for name, value in options.items() if value is not None}}
 
 
 def describe(
@@ -145,15 +182,22 @@ def refuse_second_mark(name: str) -> NoReturn:
 
 def _annotations(given: Any) -> dict[str, str]:
     """The metadata for the annotations of MCP, from a map or from the `ToolAnnotations` of its SDK."""
+    if given is None:
+        return {}
     if callable(getattr(given, "model_dump", None)):
         given = given.model_dump()
     if not isinstance(given, Mapping):
-        return {}
+        raise Invalid(f"annotations is a {type(given).__name__}", hint='write {"readOnlyHint": True}')
     named = {
         re.sub(r"_(\w)", lambda match: match[1].upper(), str(name)): value
         for name, value in given.items()
-        if isinstance(value, (bool, str))
+        if value is not None
     }
+    if problem := describe_unknown(named, _ANNOTATIONS):
+        raise Invalid(f"MCP has no annotation {problem}")
+    for name, value in named.items():
+        if not isinstance(value, _ANNOTATIONS[name]):
+            raise Invalid(f"the annotation {name} must be a {_ANNOTATIONS[name].__name__}")
     return {"mcp_annotations": json.dumps(named)}
 
 

@@ -10,10 +10,11 @@ from dataclasses import dataclass
 from types import FunctionType, MethodType
 from typing import Any, Final, Generic, TypeVar
 
-from snakepit._running import warn_once
+from snakepit._running import has_safe_defaults
 from snakepit._tools import _ambiguity, _origins, _results, _typed_arguments
 from snakepit._tools._callables import BOUND, is_decorated, is_stream, name_of
 from snakepit._tools._conversion import Reader
+from snakepit._tools._direct_calls import unguarded
 from snakepit._tools._readers import strict_reader
 from snakepit._tools._sameness import is_sent_as
 from snakepit._tools._tool import metadata_of, session_parameter
@@ -86,7 +87,8 @@ def prepare(
 ) -> TypedCall[Options]:
     """Prepare a call. `options` is `default` if the caller gave none. Raises Invalid.
 
-    Keywords in `option_names` are options, unless the tool may take them.
+    Keywords in `option_names` are options, unless the tool declares them. If it takes any keyword, they are
+    arguments beside `options`, and ambiguous without.
     """
     kind = type(default)
     if not isinstance(options, kind):
@@ -102,7 +104,7 @@ def prepare(
         options, function = function.options, function.function
     name = _name(function)
     # The cache must not keep objects alive, and some cannot be hashed.
-    plain = function.__func__ if isinstance(function, MethodType) else function
+    plain = unguarded(function.__func__ if isinstance(function, MethodType) else function)
     try:
         shape = _cached_shape(plain, stream) if type(plain) is FunctionType else _shape(plain, stream)
     except MisfitError as error:
@@ -113,10 +115,10 @@ def prepare(
     named = dict(named)
     keys = (named.keys() & option_names) - shape.names
     if keys and shape.takes_others:
-        warn_once(
-            f"{name} takes any keyword, so it gets {min(keys)} as an argument; "
-            f"hint: for the option, use {kind.__name__}(...).bind"
-        )
+        if options is default and has_safe_defaults():
+            hint = f"pass options={kind.__name__}(...) or use its bind; every keyword is then an argument"
+            problem = f"{name} takes any keyword, so {min(keys)} could be an option or an argument"
+            raise Invalid(f"{problem}; {hint}", hint=hint)
         keys = set()
     named_options = {key: named.pop(key) for key in keys}
     arguments = _with_notes(

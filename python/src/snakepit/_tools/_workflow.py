@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import functools
+import inspect
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, overload
 
+from snakepit._keywords import check_options
 from snakepit._running import workflow_body, workflow_step
 from snakepit._tools._callables import is_stream
 from snakepit._tools._durable import durable, require_workflow
@@ -19,6 +21,7 @@ from snakepit.errors import Invalid
 MARK: Final = "snakepit.workflow"
 # Integrations add these on import. Each says why a workflow can't use a value, or returns "".
 obstacles: Final[list[Callable[[Any], str]]] = []
+_OPTIONS: Final = [name for name in inspect.signature(durable).parameters if name != "idle_timeout_s"]
 
 
 @overload
@@ -36,6 +39,7 @@ def workflow(
     name: str = "",
     required_variables: Sequence[str] = (),
     thread_sensitive: bool = False,
+    version: object = None,
     annotations: object = None,
     metadata: Mapping[str, object] | None = None,
 ) -> Callable[[F], F]: ...
@@ -50,6 +54,10 @@ def workflow(description: Any = "", *, metadata: Mapping[str, object] | None = N
     uncaught exception fails the job. `timeout_s`, `rate` and `running_max` apply to attempts, so they don't
     count the time that the job is suspended. A workflow can't be a generator or take a `Transaction`.
     """
+    check_options("@workflow", options, _OPTIONS)
+    if options.get("idempotent") is False:
+        hint = "omit it; a workflow resumes after every crash, and its unfinished step runs again"
+        raise Invalid(f"idempotent=False has no effect on a workflow; {hint}", hint=hint)
     is_bare = not isinstance(description, str) and description is not None
     mark_durable = durable(
         "" if is_bare else description, metadata={**(metadata or {}), MARK: "true"}, **options

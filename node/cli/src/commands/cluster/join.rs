@@ -65,6 +65,16 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     let joining = members
         .prepare_join(&layout, node, args.pool.spec(None))
         .await?;
+    if !joining.is_new
+        && let Some(option) = args.pool.find_difference(joining.record.pool.as_ref())
+    {
+        let problem = format!(
+            "this node has already joined with other workers, so {option} would have no effect"
+        );
+        return Err(Error::usage(problem).hint(
+            "omit it; to change the workers, use `snakepit cluster down`, and pass it to `snakepit cluster up`",
+        ));
+    }
     let (node, stop) = (&joining.record.nodes[0], stop_signals()?);
     let was_running = node.running().is_some();
     let members = members
@@ -78,15 +88,6 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     );
     context.done(&sentence, &json!({ "node": id, "client": address }))?;
     let client = context.client_of(&joining.record)?;
-    let running = joining.record.pool.as_ref().map(|pool| &pool.adapter);
-    if let Some(adapter) = &args.pool.adapter
-        && running != Some(adapter)
-        && args.pool.workers != Some(0)
-    {
-        warn(&failed!("this node had joined before, so it ignores --adapter {adapter}").hint(
-            "to change its adapter, use `snakepit cluster down` and then `snakepit cluster up --adapter …`",
-        ));
-    }
     // The adapter may be missing on this machine. The node has joined in any case.
     let fetch_own = async || {
         let mut pools = fetch(&client, |_| {}).await?;

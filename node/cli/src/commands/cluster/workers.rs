@@ -94,6 +94,34 @@ impl PoolArgs {
             || self.python.is_some()
     }
 
+    /// The first option that asks for other workers than those of `pool`.
+    pub fn find_difference(&self, pool: Option<&PoolSpec>) -> Option<&'static str> {
+        let Some(pool) = pool else {
+            return (self.is_given() && self.workers != Some(0))
+                .then_some("--workers or --adapter");
+        };
+        let differences = [
+            (
+                "--workers",
+                self.workers.is_some_and(|it| it != pool.workers),
+            ),
+            (
+                "--adapter",
+                self.adapter.as_ref().is_some_and(|it| *it != pool.adapter),
+            ),
+            (
+                "--python",
+                self.python.as_ref().is_some_and(|it| *it != pool.python),
+            ),
+            (
+                "--slots",
+                self.slots.is_some_and(|it| it != pool.slots.unwrap_or(1)),
+            ),
+        ];
+        let difference = differences.into_iter().find(|(_, differs)| *differs);
+        difference.map(|(option, _)| option)
+    }
+
     /// The pool for each node. Options that were not passed keep their old values.
     pub async fn spec(&self, old: Option<PoolSpec>) -> Result<Option<PoolSpec>> {
         let old = old.unwrap_or_else(|| PoolSpec {
@@ -102,6 +130,7 @@ impl PoolArgs {
             python: python::default(),
             cwd: None,
             slots: None,
+            has_defaults: true,
         });
         let cwd = match &self.adapter {
             Some(adapter) => folder_of(adapter),
@@ -110,6 +139,7 @@ impl PoolArgs {
         let spec = PoolSpec {
             cwd,
             slots: self.slots.or(old.slots),
+            has_defaults: old.has_defaults,
             workers: self.workers.unwrap_or(old.workers),
             adapter: self.adapter.clone().unwrap_or(old.adapter),
             python: self.python.clone().unwrap_or(old.python),

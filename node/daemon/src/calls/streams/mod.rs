@@ -3,12 +3,14 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `job` | Streams the items of a job, such as the tokens of a chat turn |
+//! | `job_chunks` | Presents them as ordinary chunks, for a client that can't follow jobs |
 //! | `chunk_log` | Logs the chunks of a direct stream, for `journal = "full"` |
 //! | `resume` | Resumes such a stream from the log |
 //! | `replay` | Checks that a rerun yields the same chunks as the lost run |
 
 mod chunk_log;
 mod job;
+mod job_chunks;
 mod replay;
 mod resume;
 
@@ -36,7 +38,7 @@ const BUFFERED_CHUNKS_MAX: usize = 64;
 /// The response to a streaming call. Each protocol encodes it in its own way.
 pub(crate) enum CallStream {
     Chunks(ResponseStream<ToolChunk>),
-    /// The call became a job. This only happens if the request has `with_job`.
+    /// The call became a job, and the request has `with_job`.
     Job(ResponseStream<JobUpdate>),
 }
 
@@ -54,10 +56,15 @@ impl Router {
             false => CallMode::Stream,
         };
         let mut call = self.accept(&mut context, request, mode).await?;
+        let arrays = context.arrays;
         let chunks = match self.plan(&mut call, mode, &context).await? {
             CallPlan::Job => {
-                let updates = Box::pin(self.stream_as_job(call, job_key, context));
-                return updates.await.map(CallStream::Job);
+                let tool = call.tool().to_owned();
+                let updates = Box::pin(self.stream_as_job(call, job_key, context)).await?;
+                if mode == CallMode::StreamOrJob {
+                    return Ok(CallStream::Job(updates));
+                }
+                job_chunks::to_chunks(tool, updates)
             }
             CallPlan::Direct { .. } if is_resumed(&call) => self.resume(call).await?,
             CallPlan::Direct { journal, .. } => match journal {
@@ -70,7 +77,7 @@ impl Router {
             },
         };
         Ok(CallStream::Chunks(match with_result {
-            true => self.with_final_result(chunks, context.arrays),
+            true => self.with_final_result(chunks, arrays),
             false => strip_return_value(chunks),
         }))
     }

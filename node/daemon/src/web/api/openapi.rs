@@ -178,10 +178,9 @@ fn add_operations(
 ) {
     let name = identifier(&tool.name);
     let is_durable = tool.durable.is_some();
-    let can_stream = tool.supports_streaming && (!is_durable || tool.is_limited());
     let modes = [
         (CALL, "call", is_durable || !tool.only_streams()),
-        (STREAM, "stream", can_stream),
+        (STREAM, "stream", tool.supports_streaming),
         (SUBMIT, "submit", true),
     ];
     for (path, verb, _) in modes.into_iter().filter(|(.., is_supported)| *is_supported) {

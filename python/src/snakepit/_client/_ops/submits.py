@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final, Protocol, TypedDict, cast
 
 from snakepit._client._ops import tools
+from snakepit._keywords import check_options
 from snakepit._proto.session_v1_pb2 import Submit
 from snakepit._running import workflow_body
 from snakepit._tools import _typed_calls
@@ -129,7 +130,7 @@ def prepare(
 def separate_options(options: JobOptions, arguments: dict[str, Any]) -> tuple[JobOptions, dict[str, Any]]:
     """Separate options that are given by name from the arguments. With `options`, all are arguments.
 
-    As in calls, a tool that has a parameter with the name of an option gets its value too.
+    As in calls, the options are sent along, so that a node can compare them with the tool's parameters.
     """
     if options is not DEFAULT_JOB_OPTIONS or _BY_NAME.isdisjoint(arguments):
         return options, arguments
@@ -143,6 +144,7 @@ def separate_options(options: JobOptions, arguments: dict[str, Any]) -> tuple[Jo
 def merge(options: JobOptions, named: NamedJobOptions) -> JobOptions:
     """The options, with those that are given by name."""
     _require("options", options, JobOptions)
+    check_options("a job", named, NamedJobOptions.__annotations__)
     _refuse_empty(named)
     return replace(options, **named) if named else options
 

@@ -10,9 +10,11 @@ from typing import Any, Final, Generic, TypedDict, cast
 
 from snakepit._client._result_type import T_co
 from snakepit._client._scope import CLUSTER_SCOPE, Call, Scope, Steps, all_items, principal_metadata
+from snakepit._keywords import check_options
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.cluster_v1_pb2 import ListToolsRequest
 from snakepit._proto.session_v1_pb2 import Submit
+from snakepit._running import has_safe_defaults
 from snakepit._stored_paths import keep_stored_path
 from snakepit._tools import _arrays, _typed_calls
 from snakepit._tools._conversion import Reader
@@ -63,7 +65,7 @@ class CallOptions:
     - `idempotent`: allow the call to run again if its worker or node fails, even if the tool isn't marked as
       idempotent.
     - `idempotency_key`: deduplicate calls. A later call with the same key returns the first call's response
-      instead of running again. A stream accepts it only if its tool has `serial`, `rate` or `running_max`.
+      instead of running again. A stream accepts it only if its tool is durable.
     - `request_id`: identifies the request in logs. It does not make retries safe, except for a durable tool,
       whose identical calls with the same id share one job.
     - `correlation_id`: attached to all of the call's events and requests.
@@ -124,7 +126,7 @@ class ToolChunk(Generic[T_co]):
 
 
 class Arguments(dict[str, Any]):
-    """The arguments of a tool, and further ones that it gets only if it has parameters with their names."""
+    """The arguments of a tool, and the options that were keywords, which a node checks for clashes."""
 
     if_declared: dict[str, Any]
 
@@ -151,9 +153,9 @@ def separate_options(
 ) -> tuple[CallOptions, dict[str, Any]]:
     """Separate options that are given by name from the arguments of the tool.
 
-    Each of them can also be meant as an argument, so a tool that has a parameter with its name gets it too.
-    They are only arguments if there are `options`, or if one of them cannot be an option, such as ``pool=1``.
-    But `metadata` with other values than texts leaves the other options as they are.
+    Only a node knows whether the tool has a parameter with such a name, so they are sent along. All keywords
+    are arguments if there are `options`. So is a value that cannot be an option, such as ``pool=1``; beside a
+    real option, it raises Invalid. But `metadata` with other values than texts is simply an argument.
     """
     names = _OPTION_TYPES.keys() & arguments.keys()
     if not names:
@@ -167,7 +169,14 @@ def separate_options(
         names.discard("metadata")
     if not names or options is not DEFAULT_OPTIONS:
         return options, arguments
-    if not all(_can_be_option(name, arguments[name]) for name in names):
+    if misfits := {name for name in names if not _can_be_option(name, arguments[name])}:
+        others = [name for name in names - misfits if arguments[name] is not None]
+        if others and has_safe_defaults():
+            hint = "pass options=CallOptions(...); every other keyword is then an argument"
+            problem = (
+                f"{min(misfits)} can only be an argument, so {min(others)} could be one too, or an option"
+            )
+            raise Invalid(f"{problem}; {hint}", hint=hint)
         return options, arguments
     separated = Arguments(arguments)
     given = {name: separated.pop(name) for name in names}
@@ -183,6 +192,14 @@ def _can_be_option(name: str, value: object) -> bool:
         return False
     texts = (*value.keys(), *value.values()) if isinstance(value, Mapping) else ()
     return all(isinstance(text, (str, bytes)) for text in texts)
+
+
+def merge(options: CallOptions, named: NamedOptions) -> CallOptions:
+    """The options, with those that are given by name."""
+    if not named:
+        return options
+    check_options("a call", named, NamedOptions.__annotations__)
+    return replace(options, **named)
 
 
 def for_user_of(scope: Scope, options: CallOptions) -> CallOptions:
@@ -217,7 +234,10 @@ def may_have_lost_turn(call: Call[ToolChunk | None], error: SnakepitError) -> bo
 
 
 def streams_as_job(tool: str) -> Steps[bool]:
-    """Ask a node whether a tool's streams are jobs in all pools that have it."""
+    """Ask a node whether a tool's streams are jobs in all pools that have it, and on nodes of any release.
+
+    Nodes of 0.10.0 stream other durable tools directly, so sending such a call again could run it twice.
+    """
     specs = yield from _specs_of(tool)
     rules = [spec.durable for spec in specs]
     return bool(rules) and all(each.serial or each.rate_runs or each.running_max for each in rules)
@@ -236,7 +256,7 @@ def _specs_of(tool: str) -> Steps[list[pb.ToolSpec]]:
 
 
 def job_key(arguments: Mapping[str, Any]) -> str:
-    """The key that the argument `idempotency_key` stands for if the tool is serial."""
+    """The key that the argument `idempotency_key` stands for if the tool is durable."""
     if "idempotency_key" not in arguments:
         return ""
     key = arguments["idempotency_key"]

@@ -34,18 +34,19 @@ class Streams:
 
     def resolve(self, invocation: Invocation, value: Any) -> Any:
         """The final value of a call. Awaits awaitables, and sends the items of generators."""
-        if type(value) in _PLAIN_TYPES and not invocation.call.stream:
+        is_streamed = _items.is_streamed(invocation)
+        if type(value) in _PLAIN_TYPES and not is_streamed:
             return value
         if _must_await(value):
             value = self._tools.run(value)
-        if invocation.job is not None and _items.is_other_iterator(value):
+        if invocation.job is not None and not is_streamed and _items.is_other_iterator(value):
             self._tools.run(_discard(value))
             raise _items.iterator_error(value)
         if isinstance(value, AsyncIterator):
             return self._tools.run(self._stream_async(invocation, value))
         if isinstance(value, Iterator):
             return self._stream(invocation, value)
-        if invocation.call.stream:
+        if is_streamed:
             return self._stream(invocation, iter((value,)))
         return value
 
@@ -83,9 +84,10 @@ class Streams:
 
     async def resolve_async(self, invocation: Invocation, value: Any) -> Any:
         """Like `resolve`, on the tools' loop."""
+        is_streamed = _items.is_streamed(invocation)
         if _must_await(value):
             value = await value
-        if invocation.job is not None and _items.is_other_iterator(value):
+        if invocation.job is not None and not is_streamed and _items.is_other_iterator(value):
             await _discard(value)
             raise _items.iterator_error(value)
         if isinstance(value, AsyncIterator):
@@ -97,7 +99,7 @@ class Streams:
             items = _items.keep_result(value, results) if may_return else value
             last = await self._stream_async(invocation, _iterate_in_thread(items, self._tools.run_blocking))
             return self._returned(invocation, results[0]) if results else last
-        if invocation.call.stream:
+        if is_streamed:
             return await self._stream_async(
                 invocation, _iterate_in_thread(iter((value,)), self._tools.run_blocking)
             )

@@ -15,7 +15,6 @@ from snakepit._proto.snakepit_bridge_pb2 import ToolSpec
 from snakepit._tools._callables import is_async, is_stream, places_of
 from snakepit._tools._conversion import Reader
 from snakepit._tools._durable import DurableMetadata, StreamMetadata
-from snakepit._tools._false_options import warnings_for
 from snakepit._tools._readers import parameter_readers
 from snakepit._tools._results import Results
 from snakepit._tools._returns import misfit_of
@@ -213,10 +212,6 @@ def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
     _check_transaction(marked, signature)
     _warn_of_result(marked, signature, results)
     function, metadata = marked.function, marked.metadata
-    if not isinstance(metadata, DurableMetadata):
-        # This is no `warnings.warn`, which ends programs that treat warnings as errors.
-        for warning in warnings_for(metadata.name or marked.attribute, metadata.metadata):
-            logger.warning("%s", warning)
     is_workflow = MARK in metadata.metadata
     return Entry(
         function=function,

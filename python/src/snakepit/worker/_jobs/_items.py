@@ -25,6 +25,8 @@ from snakepit.worker._wire._outbox import Outbox
 ITEM_COUNT: Final = "items"
 # Marks a result that only repeats a large last item. The node omits it if it is too large to store.
 LAST_ITEM: Final = "last_item"
+# Marks the call of a job that a streaming call has submitted.
+STREAMED: Final = "snakepit_streamed"
 _LARGE_ITEM_BYTES: Final = 1024
 _CONGESTION_PAUSE_S: Final = 0.002
 
@@ -38,6 +40,12 @@ class Encoded(NamedTuple):
 
 class LargeLastItem(Encoded):
     """A result that gets the mark `LAST_ITEM`."""
+
+
+def is_streamed(invocation: Invocation) -> bool:
+    """Whether the caller wants items. Any iterator can provide them, and another value is one item."""
+    call = invocation.call
+    return call.stream or (invocation.entry.supports_streaming and STREAMED in call.metadata)
 
 
 def is_other_iterator(value: object) -> bool:

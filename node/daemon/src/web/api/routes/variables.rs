@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use snakepit_client::find_unused_constraint;
 use snakepit_machine::RowsExt as _;
 use snakepit_proto::bridge::{
     self, GetVariableRequest, ListVariablesRequest, RegisterVariableRequest,
@@ -202,6 +203,10 @@ pub(super) async fn register(
 ) -> Result<WithEtag<Written>> {
     let text =
         |document: Option<Value>| document.map_or_else(String::new, |json| json.text().into());
+    let constraints_json = text(new.constraints);
+    if let Some(problem) = find_unused_constraint(&new.r#type, &constraints_json) {
+        return Err(Problem::invalid(problem));
+    }
     let etags = caller.etags;
     let dtype = new.dtype.as_deref();
     let name = dtype.and(Some(new.r#type.as_str()));
@@ -213,7 +218,7 @@ pub(super) async fn register(
         r#type: new.r#type,
         initial_value: Some(value),
         initial_binary_value: payload,
-        constraints_json: text(new.constraints),
+        constraints_json,
         access_control_json: text(new.access),
         metadata: new.metadata.unwrap_or_default(),
         free_type: false,

@@ -66,7 +66,9 @@ def test_models_have_the_json_of_their_annotations(cluster):
 
 
 def test_base64_is_encoded_once_without_the_setting():
-    with local_cluster(adapter=__name__, workers=1) as cluster, cluster.connect() as client:
+    with local_cluster() as cluster, cluster.connect() as client:
+        client.put_pool("untyped", POOL | {"typed_results": False})
+        wait_until(client.tools)
         api, file = Api.of(cluster), {"data": "aGk="}
         assert api("POST call/same_file", {"file": file})["result"] == file
         job = api("POST submit/same_file", {"file": file})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Generator, Iterator
 from datetime import date
 from pathlib import Path
 from typing import Any
@@ -109,9 +109,9 @@ async def count_async(to: int, gate: str = "") -> AsyncIterator[int]:
 
 
 @tool
-def returns_too() -> Iterator[int]:
+def returns_too() -> Generator[int, None, str]:
     yield 1
-    return "done"  # type: ignore[return-value]
+    return "done"
 
 
 @tool

@@ -35,5 +35,5 @@ def zeros() -> Generator[int, None, Any]:
 
 
 @tool(supports_streaming=True)
-async def prepared() -> Iterator[int]:
+async def prepared() -> Generator[int, None, Any]:
     return steps("late")

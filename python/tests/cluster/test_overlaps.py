@@ -39,7 +39,7 @@ def send() -> str:
 
 @workflow
 def order(session: Session) -> str:
-    return session.submit("send").result().value
+    return session.submit("send").result()
 
 @tool
 def order_atomically(session: Transaction) -> None:
@@ -121,9 +121,9 @@ def test_callers_must_choose_but_tools_mean_their_own_pool(
         with pytest.raises(errors.Refused, match="the pools billing and shop"):
             request("send")
     for pool in ("shop", "billing"):
-        assert session.call("order", pool=pool).value == pool
-        session.call("order_atomically", pool=pool)
-        assert session.job(pool).result().value == pool
+        assert client.call("order", session, pool=pool).value == pool
+        client.call("order_atomically", session, pool=pool)
+        assert session.job(pool).result() == pool
 
     blocker.cancel()
-    assert stored.result().value in ("shop", "billing")
+    assert stored.result() in ("shop", "billing")

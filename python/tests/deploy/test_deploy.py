@@ -187,12 +187,13 @@ def test_a_deploy_respects_what_else_is_there(deployer: Deployer, tmp_path: Path
         assert "stopped by --strict after 1 warning" in fails(deployer.begin(renamed, "--strict"))
         warnings = succeeds(deployer.begin(V1))["warnings"]
         assert warnings == ["the release's settings replace those that `pool set` has changed"]
-        assert "--strict: this release removes the tool atomic" in fails(deployer.begin(renamed, "--strict"))
+        printed = fails(deployer.begin(renamed, "--strict", "--force"))
+        assert "--strict: this release removes the tool atomic" in printed
         assert succeeds(deployer.begin(V1, "--strict"))["warnings"] == []
         assert {release for release, state in deployer.states() if state in ("current", "previous")} == {
             first
         }
-        assert "removes the tool atomic" in succeeds(deployer.begin(renamed))["warnings"][0]
+        assert "removes the tool atomic" in succeeds(deployer.begin(renamed, "--force"))["warnings"][0]
 
         for setting, cause in [
             ("env.OPENAI_API_KEY = 'x'", "looks like a secret"),

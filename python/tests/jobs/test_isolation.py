@@ -172,11 +172,18 @@ def test_a_loading_or_broken_pool_keeps_its_jobs(tmp_path: Path) -> None:
         assert job.result(WAIT_S) == "mine"
 
 
-def test_an_old_version_leaves_jobs_with_new_arguments(nodes: Nodes, outside: Outside) -> None:
+def test_an_old_version_leaves_jobs_with_new_arguments(
+    nodes: Nodes, outside: Outside, tmp_path: Path
+) -> None:
     client = nodes.client
     with contextlib.ExitStack() as stack:
         for name, adapter in [("old", old_tools), ("new", new_tools)]:
-            client.put_pool(name, pool_of(adapter, 1))
+            # Only pools with the same adapter share jobs.
+            (folder := tmp_path / name).mkdir()
+            (folder / "app.py").write_text(f"from {adapter.__name__} import greet")
+            client.put_pool(
+                name, pool_of(adapter, 1) | {"adapter": "app", "env": {"PYTHONPATH": str(folder)}}
+            )
             stack.callback(client.remove_pool, name)
         wait_until(lambda: {"old", "new"} <= {it.pool for it in client.workers() if it.state == "ready"})
         jobs = [client.submit("greet", name="you", outside=outside.path, word="hi") for _ in range(6)]

@@ -4,23 +4,18 @@
 //! turn and a node. Then an attempt runs it. Between attempts, it can wait for a time or a variable. The state machine
 //! cannot scan rows, so each place has an index, or is linked from other jobs.
 
-mod marks;
 mod rate;
 mod rows;
-mod signals;
 mod workflow;
 
-pub use self::marks::{FIRST_SUBMIT, PARENT, first_submit, is_mark, retry_mark};
 pub use self::rate::{PaceRow, Rate};
 pub use self::rows::{
     AttemptRow, Dependent, EntryPhase, JobEnding, JobOutcome, JobPlace, JobQueue, JobRow, JobState,
     JobSteps, JobWaiters, LineLinks, OPEN_EPOCH, PausesRow, Postponement, ReadyKey, SERIAL_GUESS,
     SerialGuess, SessionJobsRow, ToolJobsRow, submit_digest,
 };
-pub(crate) use self::signals::record_consumption;
-pub use self::signals::{ConsumedSignal, EarlierSignals};
 pub(crate) use self::workflow::JOURNAL_PAGE_ENTRIES;
-pub use self::workflow::{OpenWait, WorkflowRow};
+pub use self::workflow::{ConsumedSignal, OpenWait, WorkflowRow};
 use crate::{JOB_NAME_BYTES_MAX, Rejection};
 
 // Commands and rows contain these two, so they cannot get fields.

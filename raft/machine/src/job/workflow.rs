@@ -52,6 +52,15 @@ impl WorkflowRow {
     }
 }
 
+/// The first consumption of a write by a wait, see [`EarlierSignals`](crate::EarlierSignals).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsumedSignal {
+    /// Position of the event that consumed it.
+    pub position: u64,
+    /// Position of the previous write in its chain; 0 if there is none.
+    pub previous: u64,
+}
+
 /// A wait for a signal, an answer or other jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenWait {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{Jobs, invalid_event};
-use crate::job::record_consumption;
 use crate::job_lookup::journal_page_key;
+use crate::job_signals::record_consumption;
 use crate::{JobRows as _, OPEN_EPOCH, Row, RowKey, RowsError, stored};
 
 impl Jobs<'_> {

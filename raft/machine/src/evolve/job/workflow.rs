@@ -4,8 +4,9 @@ use std::mem::take;
 use std::sync::Arc;
 
 use super::{Fold, Jobs, invalid_event};
-use crate::job::{JOURNAL_PAGE_ENTRIES, record_consumption};
+use crate::job::JOURNAL_PAGE_ENTRIES;
 use crate::job_lookup::journal_page_key;
+use crate::job_signals::record_consumption;
 use crate::stored::{JobAnswered, JobEntryRecorded, WaitCondition};
 use crate::{
     EntryPhase, JobPlace, JobRows as _, OPEN_EPOCH, OpenWait, Row, RowKey, RowsError, WorkflowRow,

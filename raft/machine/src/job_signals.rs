@@ -5,22 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use crate::rows::read;
-use crate::{Event, JobRows as _, Row, RowKey, Rows, RowsError, RowsMut};
+use crate::{ConsumedSignal, Event, JobRows as _, Row, RowKey, Rows, RowsError, RowsMut};
 
 /// Maximum number of chains for one variable. Without its chain, a wait only takes longer to find the same write.
 const CHAINS_MAX: usize = 16;
-
-/// The first consumption of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConsumedSignal {
-    /// Position of the event that consumed it.
-    pub position: u64,
-    /// Position of the previous write in its chain; 0 if there is none.
-    pub previous: u64,
-}
 
 /// The writes of a variable that were consumed before a job's first submit.
 #[derive(Clone, Copy, Debug)]

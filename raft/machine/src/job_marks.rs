@@ -7,16 +7,20 @@ use crate::{JobRow, JobRows as _, Rows, RowsError, SERIAL_GUESS};
 /// the position of the first submit, or empty in that event itself.
 pub const FIRST_SUBMIT: &str = "snakepit.first_submit";
 
+/// Keeps [`FIRST_SUBMIT`] off a job that was submitted while a worker of 0.10.0 served its tool. Such a worker gives steps other
+/// idempotency keys, so a retry on a newer worker would repeat their effects.
+pub const EARLIER_WORKERS: &str = "snakepit.earlier_workers";
+
 /// The [`first_submit`] of the job that has submitted this one. Parents that follow earlier rules leave it out.
 pub const PARENT: &str = "snakepit.parent";
 
 /// Whether a key is no metadata for the job's calls.
 pub fn is_mark(key: &str) -> bool {
-    [FIRST_SUBMIT, PARENT, SERIAL_GUESS].contains(&key)
+    [EARLIER_WORKERS, FIRST_SUBMIT, PARENT, SERIAL_GUESS].contains(&key)
 }
 
 /// The position of a job's first submit, given its latest one. `None` if the job, or the current run of a cron job, began
-/// before version 18, and so keeps its earlier rules.
+/// before version 18 or with [`EARLIER_WORKERS`], and so keeps its earlier rules.
 pub fn first_submit(
     rows: &dyn Rows,
     job: &JobRow,

@@ -34,7 +34,7 @@ NOT_RESTORED = {"members.json"}
 WRITTEN_ANSWERS = {"blame.json", "blame-commits.json", "last-backup.json"}
 WRITTEN_SESSIONS = (
     *("calls", "requests", "types", "commits", "free", "lists"),
-    *("team-a/", "adk/", "langgraph/", "openai-agents/"),
+    *("team-a/", "adk/", "key-value/", "langgraph/", "openai-agents/"),
 )
 # The content of these fields belongs to users, so a release adds nothing to it.
 OF_USERS = (".value", ".json", ".metadata")
@@ -242,6 +242,9 @@ def essential(answer: Any, name: str, written: tuple[str, ...]) -> Any:
             for session in answer
             if not session["id"].startswith(written)
         }
+    if name == "programs.json":
+        # FastMCP's store moves its entries to sessions with the same ids.
+        return answer | {"": [program for program in answer[""] if not program["id"].startswith(written)]}
     if name in {"exports.json.gz", "variables.json.gz"}:
         return {session: value for session, value in answer.items() if not session.startswith(written)}
     if name == "replay.jsonl.gz":

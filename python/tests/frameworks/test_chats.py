@@ -245,8 +245,9 @@ async def test_user_with_a_pattern(limited_user: str) -> None:
         assert len((await service.list_sessions(app_name="chat")).sessions) == 2
         assert len([found async for found in saver.alist(None)]) == 6
         assert {info.ttl_s async for info in client.sessions()} == {86400}
+        await SnakepitStore(client, prefix="team/").put("key", {})
         with pytest.raises(errors.Denied):
-            await SnakepitStore(client, prefix="team/").put("key", {})
+            await SnakepitStore(client).get("key")
 
 
 def test_missing_framework_names_its_package() -> None:

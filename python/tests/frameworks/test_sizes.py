@@ -90,7 +90,7 @@ async def test_photo_in_fastmcp(single_node: Node) -> None:
         with single_node.connect() as client:
             assert [3000 < info.ttl_s <= 3600 for info in client.sessions(f"{prefix}*")] == [True]
             await store.put("key", {})
-            assert list(client.sessions(f"{prefix}*")) == []
+            assert names_in(single_node, prefix, "*") == ["value"]
 
 
 def test_photo_in_langgraph(single_node: Node) -> None:

@@ -291,5 +291,5 @@ def node(request, effects_file):
 def test_on_a_node(run, node, effects_file):
     client, concurrency = node
     effects_file.write_text("")
-    # Sealed sessions have no `add`.
-    run(Stage(client, is_sealed=concurrency == "thread" and run not in (transfer, session_methods)))
+    # A sealed job can't submit to an unsealed session, as `transfer` does.
+    run(Stage(client, is_sealed=concurrency == "thread" and run is not transfer))

@@ -142,6 +142,12 @@ impl Workers for JobExecutor {
         view_of(version, &self.catalog.versions(tool, "", |_| ()))
     }
 
+    fn allows_safe_runs(&self, job: &ReadyJob) -> bool {
+        let (tool, pool) = (&job.row.tool, &job.row.pool);
+        self.replica.machine_version() >= snakepit_machine::SAFE_DEFAULTS_SINCE
+            && !self.catalog.has_earlier_workers(tool, pool)
+    }
+
     async fn capacity(&self, pool: &str, version: u64) -> JobCapacity {
         self.pools.job_capacity(pool, version).await
     }

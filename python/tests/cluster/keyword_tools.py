@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
-from snakepit import current_job, durable, tool
+from snakepit import Session, connect, current_job, durable, tool, workflow
 
 
 @tool
@@ -59,3 +59,13 @@ async def mapped_later() -> AsyncIterator[str]:
 @durable(supports_streaming=True)
 def single() -> int:
     return 1
+
+
+@workflow
+def parent(session: Session) -> Any:
+    return session.submit("durable_probe", retries=2).result()
+
+
+@workflow
+def caller() -> Any:
+    return connect().call("probe", timeout_s=50).value

@@ -100,6 +100,21 @@ def test_a_stored_job_is_found_in_spite_of_a_clash(node: LocalCluster) -> None:
             client.submit("durable_probe", job_name="stored", retries=2, replace_job=True)
 
 
+def test_jobs_without_safe_defaults_keep_their_rules() -> None:
+    earlier = {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "17"}
+    with (
+        local_cluster(adapter=keyword_tools.__name__, environment=earlier) as cluster,
+        cluster.connect(timeout_s=WAIT_S) as client,
+    ):
+        assert client.create_session("s").submit("parent").result(WAIT_S) == [7, 2]
+        assert client.submit("caller").result(WAIT_S) == [50, "", None]
+
+
+def test_a_workflow_cannot_submit_a_clash(session: Any) -> None:
+    with pytest.raises(errors.SnakepitError, match="retries is both an option and a parameter"):
+        session.submit("parent").result(WAIT_S)
+
+
 def test_the_stream_of_a_durable_tool_is_a_job(client: Any, session: Any) -> None:
     for _ in range(2):
         events = client.stream("flaky", session, idempotency_key="k").events()
@@ -133,7 +148,7 @@ def test_a_client_that_cannot_follow_jobs_gets_chunks(node: LocalCluster) -> Non
             )
     # The retry can begin before the first item is read, but items of two attempts never mix.
     assert received in ([1], [2])
-    assert ("runs again" if received == [1] else "no luck") in raised.value.details()
+    assert ("runs again" if received == [1] else "no luck") in str(raised.value.details())
 
 
 def test_a_constraint_that_the_type_does_not_check_is_refused(session: Any) -> None:

@@ -27,7 +27,7 @@ RESULTS: dict[str, Any] = {
 }
 
 
-@tool(annotations={"readOnlyHint": True, "title": "Results", "openWorldHint": "no"})
+@tool(annotations={"readOnlyHint": True, "title": "Results"})
 def result(name: str) -> Any:
     return RESULTS[name]
 

@@ -14,6 +14,7 @@ from snakepit._client._transaction import TRANSACTIONS
 from snakepit._proto.snakepit_bridge_pb2 import ToolSpec
 from snakepit._tools._callables import is_async, is_stream, places_of
 from snakepit._tools._conversion import Reader
+from snakepit._tools._direct_calls import unguarded
 from snakepit._tools._durable import DurableMetadata, StreamMetadata
 from snakepit._tools._readers import parameter_readers
 from snakepit._tools._results import Results
@@ -107,7 +108,7 @@ def find_tools(
     entries: dict[str, Entry] = {}
     specs: list[ToolSpec] = []
     for name, marked in _marked_functions(source).items():
-        signature = Signature(marked.function)
+        signature = Signature(unguarded(marked.function))
         results = Results(name, signature, typed=typed_results)
         entries[name] = _entry(marked, signature, results)
         specs.append(tool_spec(signature, replace(marked.metadata, name=name), results))

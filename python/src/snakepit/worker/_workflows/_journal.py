@@ -408,6 +408,12 @@ def _decode(stored: pb.JournalEntry) -> Entry:
         deadline_ms=message.deadline_ms or NEVER,
         **{name: state[name] for name in _STATE_FIELDS if name in state},
     )
+    # Journals of releases up to 0.10.0 name a tool to which their sealed job has already sent arguments.
+    if tool := state.get("outside_tool"):
+        entry.losses = [
+            *entry.losses,
+            f"an erasure won't reach the arguments that the job has sent to {tool}",
+        ]
     if message.outcome:
         is_erased = message.result.startswith(_ENCRYPTED)
         result = None if is_erased else pb.StepResult.FromString(message.result)

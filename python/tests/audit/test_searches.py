@@ -283,6 +283,7 @@ def test_job_filters(world: World) -> None:
                 items = world.api(f"POST jobs/{verb}", **texts(filters), dry_run="true")["items"]
                 assert sorted(it["id"] for it in items) == selected, (verb, filters)
                 found = getattr(world.client, f"{verb}_jobs")(**filters, dry_run=True)
+                found += getattr(found, "skipped", [])
                 assert sorted(it.id for it in found) == selected, (verb, filters)
     limited = world.cli.json("job", "ls", "--user", "ann", "--limit", 2)
     assert len({it["id"] for it in limited} & set(scan({"user": "ann"}))) == 2

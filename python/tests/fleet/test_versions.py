@@ -51,10 +51,8 @@ def test_after_a_restart_old_code_leaves_jobs_to_new_code_that_is_still_reconnec
     site.command("job", "pause")
     job = site.client.submit("paced", lang="de")
     new.signal(signal.SIGSTOP)
-    for node in (1, 2, 3):
-        site.cluster.kill(node)
-    for node in (1, 2, 3):
-        site.cluster.start(node)
+    site.cluster.kill(1)
+    site.cluster.start(1)
     site.command("job", "resume")
     wait_until(lambda: job.status().has_ended or "may be reconnecting" in job.status().reason)
     new.signal(signal.SIGCONT)

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use snakepit_pool::PoolKind;
+use snakepit_pool::{PoolKind, PoolView};
 use snakepit_storage::identity::write_json;
 
 use super::Catalog;
@@ -16,8 +16,15 @@ use crate::tasks;
 const RECONNECT_GRACE: Duration = Duration::from_secs(15);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Code identities, by fleet.
+/// Code identities, by fleet. Under its [`packages_key`], a fleet also has the kinds of its workers' packages.
 type Codes = BTreeMap<String, BTreeSet<String>>;
+
+const EARLIER_PACKAGE: &str = "earlier";
+const CURRENT_PACKAGE: &str = "current";
+
+fn packages_key(fleet: &str) -> String {
+    format!("packages of {fleet}")
+}
 
 /// The versions that are connected or expected back. They are kept in a file, to cover a restart of this node.
 pub(super) struct FleetCodes {
@@ -43,6 +50,14 @@ impl FleetCodes {
             ..State::default()
         });
         Self { path, state }
+    }
+
+    /// The data directory of 0.10.0 lists its fleets, but lacks this file. Their workers are then likely to be as old.
+    pub(super) fn add_unknown_fleets<'a>(&self, fleets: impl Iterator<Item = &'a str>) {
+        let saved = &mut self.state.locked().saved;
+        if saved.is_empty() {
+            saved.extend(fleets.map(|it| (packages_key(it), [EARLIER_PACKAGE.into()].into())));
+        }
     }
 }
 
@@ -77,6 +92,19 @@ impl Catalog {
         eligible.any(|it| expected.get(&it.pool) != connected.get(&it.pool))
     }
 
+    /// Whether a job could run on a worker that ignores `safe_defaults`, including a fleet's worker that is expected back.
+    pub(crate) fn has_earlier_workers(&self, tool: &str, pool: &str) -> bool {
+        let (_, expected) = self.update_fleet_codes();
+        let read = |view: &dyn PoolView| {
+            let packages = expected.get(&packages_key(view.name()));
+            let is_expected = packages.is_some_and(|it| it.contains(EARLIER_PACKAGE));
+            let priority = view.provider(tool)?.priority();
+            Some((priority, is_expected || view.has_earlier_workers()))
+        };
+        // Only the pools with the highest priority get the job.
+        matches!(self.collect_from(pool, read).iter().max(), Some((_, true)))
+    }
+
     /// Returns the connected versions, and those together with the ones that are expected back.
     fn update_fleet_codes(&self) -> (Codes, Codes) {
         let mut connected = Codes::new();
@@ -84,6 +112,12 @@ impl Catalog {
             if pool.kind() == PoolKind::Fleet {
                 let codes = connected.entry(pool.name().to_owned()).or_default();
                 codes.extend(pool.codes());
+                let packages = connected.entry(packages_key(pool.name())).or_default();
+                if pool.has_earlier_workers() {
+                    packages.insert(EARLIER_PACKAGE.into());
+                } else if pool.is_served() {
+                    packages.insert(CURRENT_PACKAGE.into());
+                }
             }
         });
         let mut state = self.fleet_codes.state.locked();

@@ -160,7 +160,8 @@ fn set_member(message: &str, bytes: &[u8]) -> String {
 fn full_events_have_all_fields() {
     for (name, event) in full::log() {
         // They were recorded before they got more fields. `ClusterRestored-rewritten`, `ListChanged-dropped`,
-        // `JobStarted-second`, `JobPostponed-variable`, `OutageEnded-downtime` and `JobEntryRecorded-excluding` have them.
+        // `JobStarted-second`, `JobPostponed-variable`, `OutageEnded-downtime`, `UserPut-lifetime` and
+        // `JobEntryRecorded-excluding` have them.
         let older = [
             "ClusterRestored",
             "ClusterRestored-ranked",
@@ -171,6 +172,7 @@ fn full_events_have_all_fields() {
             "JobEntryRecorded",
             "OutageEnded",
             "OutageEnded-capped",
+            "UserPut",
         ];
         if older.contains(&name.as_str()) {
             continue;

@@ -238,6 +238,7 @@ pub(super) fn log() -> Vec<(String, Event)> {
     add_extensions(&mut log);
     add_removal(&mut log);
     add_downtime(&mut log);
+    add_token_lifetime(&mut log);
     log.events
 }
 
@@ -463,6 +464,20 @@ fn add_user_events(log: &mut Log) {
     log.add("", "", put, Some(answer));
     let removed = Payload::UserRemoved(stored::UserRemoved { name: name() });
     log.add("", "", removed, Some(Answer::Done { existed: true }));
+}
+
+fn add_token_lifetime(log: &mut Log) {
+    let put = Payload::UserPut(stored::UserPut {
+        name: "bob".into(),
+        roles: vec!["client".into()],
+        sessions: vec!["team-b/*".into()],
+        tokens: vec![stored::Token {
+            hash: (0..32).collect(),
+            expires_ms: 1_700_000_060_000,
+        }],
+        lifetime_ms: 60_000,
+    });
+    log.add("", "lifetime", put, None);
 }
 
 fn add_node_events(log: &mut Log) {

@@ -11,7 +11,7 @@ use crate::shared::bulk::{DELETIONS_MAX, Targets};
 use crate::{Context, Error, Result, failed};
 
 /// A session with at least this TTL doesn't expire in practice, in seconds.
-pub(super) const FOREVER_S: u64 = 100 * 365 * 24 * 3_600;
+pub(super) const FOREVER_S: u64 = 50 * 365 * 24 * 3_600;
 
 #[derive(Debug, clap::Args)]
 #[command(

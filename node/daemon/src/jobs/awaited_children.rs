@@ -64,7 +64,7 @@ impl Jobs {
         // A cancel must work without the key, which is only needed for the children in other sessions.
         let context = self.replica.context_without_admission(Default::default());
         let key = self.replica.session_key(&context, &parent.session_id).await;
-        let key = key.unwrap_or_default();
+        let (key, id) = (key.unwrap_or_default(), parent.id());
         let read = self.replica.read_view(move |state, rows| {
             let Some(first) = first_submit(state, rows, &parent)? else {
                 return Ok(Vec::new());
@@ -83,7 +83,14 @@ impl Jobs {
             children.sort_by_key(|child| std::cmp::Reverse(child.row.submitted));
             Ok(children)
         });
-        read.await
+        match read.await {
+            // Cancelling is the way out for a job whose events are lost.
+            Err(Failure::Storage(error)) => {
+                tracing::warn!("cannot find the children of job {id}, so they carry on: {error}");
+                Ok(Vec::new())
+            }
+            result => result,
+        }
     }
 }
 

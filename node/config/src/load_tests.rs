@@ -47,6 +47,7 @@ fn missing_settings_have_defaults() {
         settings.limits.machine_limits(),
         // Recorded log entries contain the state machine's defaults, so those can't change.
         snakepit_machine::Limits {
+            sessions_max: 1_000_000,
             batch_variables_max: 10_000,
             ttl_max_ms: 100 * 366 * 24 * 3_600_000,
             global_programs_max: 1_000_000,

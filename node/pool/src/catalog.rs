@@ -41,6 +41,8 @@ pub trait PoolView {
     fn read_versions(&self, tool: &str, read: &mut dyn FnMut(ToolVersion<'_>));
     /// The code identities of the external workers that take jobs there.
     fn codes(&self) -> Vec<String>;
+    /// Whether a worker has a Python package before 0.11.0, which ignores a job's `safe_defaults`.
+    fn has_earlier_workers(&self) -> bool;
     /// Set while its tools are unknown, because its first worker is starting.
     fn starting(&self) -> Option<StartingPool>;
     /// Its ready workers, by id.
@@ -188,6 +190,10 @@ impl PoolView for LocalPool<'_> {
             .map(|it| it.external_code())
             .filter(|it| !it.is_empty());
         codes.map(str::to_owned).collect()
+    }
+
+    fn has_earlier_workers(&self) -> bool {
+        self.state.has_earlier_workers()
     }
 
     fn starting(&self) -> Option<StartingPool> {

@@ -216,6 +216,7 @@ impl Pools {
                 offer: pool.kind.is_external(),
                 fleet: pool.kind == PoolKind::Fleet,
                 only_calls: state.takes_only_calls(),
+                has_earlier_workers: state.has_earlier_workers(),
                 set_aside_slots: count(state.set_aside_slots(now)),
                 journal: state.settings.journal.name().to_owned(),
                 loading: count(state.loading()),

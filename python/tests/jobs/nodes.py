@@ -64,6 +64,11 @@ class Nodes:
         self._sizes[name] = size
         self.wait_for_workers()
 
+    def back_up(self, folder: str) -> None:
+        """Other tests may have left sealed sessions, whose keys need a backup too."""
+        settings = str(self.cluster.dir / "node-1/node.toml")
+        self.command("backup", folder, "--keys", f"{folder}-keys", "--config", settings)
+
     def wait_for_workers(self) -> None:
         def are_ready() -> bool:
             pools = [worker.pool for worker in self.client.workers() if worker.state in ("ready", "busy")]

@@ -126,7 +126,7 @@ def send(paths: dict[Any, Paths], path: str, table: Any) -> Any:
 def test_result_is_equal(paths: dict[Any, Paths], path: str, table: Any) -> None:
     trip = send(paths, path, table)
     assert_equal(trip.arrived, table)
-    assert not [warning for warning in trip.warnings if "an item of the job" not in warning]
+    assert not trip.warnings
 
 
 # An argument whose labels are categories, and no strings, makes the tool's pandas warn.
@@ -341,18 +341,12 @@ def streams_a_step() -> None:
     list(stream_users())
 
 
-@durable
-def yields_users() -> Iterator[pd.DataFrame]:
-    yield USERS
-
-
 @pytest.mark.parametrize(
     ("function", "expected"),
     [
         (waits_after_a_step, ["load_users changes", "users, which a job receives, changes"]),
         (runs_a_step, ["load_users changes its values or dtypes as JSON: column 'id', column 'day'"]),
         (streams_a_step, ["stream_users arrives as a dict"]),
-        (yields_users, ["an item of the job yields_users changes"]),
     ],
 )
 def test_a_job_and_its_unit_test_show_a_changed_table(function: Any, expected: list[str]) -> None:

@@ -126,6 +126,10 @@ impl PoolView for ReportedPool<'_> {
         identified.map(|it| it.code.clone()).collect()
     }
 
+    fn has_earlier_workers(&self) -> bool {
+        self.pool.has_earlier_workers
+    }
+
     fn starting(&self) -> Option<StartingPool> {
         StartingPool::of_report(self.pool)
     }

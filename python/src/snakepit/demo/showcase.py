@@ -19,20 +19,20 @@ def echo(value: Any = None) -> Any:
 
 
 @tool("Add two numbers.", idempotent=True)
-def add(a: float, b: float) -> float:
+def add(a: float, b: float) -> int | float:
     """The sum of two integers is an integer."""
     return a + b
 
 
 @tool("Occupy a slot for some milliseconds.", idempotent=True)
-def sleep_ms(ms: float) -> float:
+def sleep_ms(ms: float) -> int | float:
     """Blocks its thread. Returns `ms`."""
     time.sleep(ms / 1000)
     return ms
 
 
 @tool("Wait for some milliseconds on the loop.", idempotent=True)
-async def async_sleep_ms(ms: float) -> float:
+async def async_sleep_ms(ms: float) -> int | float:
     """Can be cancelled. Returns `ms`."""
     await asyncio.sleep(ms / 1000)
     return ms

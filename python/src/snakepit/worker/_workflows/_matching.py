@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from snakepit.worker._workflows._model import Entry, Operation, Recorded, describe
+from snakepit.worker._workflows._model import Entry, Operation, describe
 from snakepit.worker._workflows._pending import Pending, select
 
 NOT_DETERMINISTIC: Final = (
@@ -75,7 +75,7 @@ def explain(entry: Entry, release: str, instead: str, arguments: Sequence[str] =
 def erasure_hint(entries: Iterable[Entry], missed: Entry) -> str:
     """The hint for a job that may have left its journal because an earlier outcome was erased; or empty."""
     for entry in entries:
-        if entry.number < missed.number and entry.outcome and (entry.outcome.value or Recorded()).is_erased:
+        if entry.number < missed.number and entry.is_erased:
             return (
                 f"entry {entry.number} came from a subject that has been erased since, so its call raises "
                 "Refused; cancel the job, or deploy code that makes the recorded calls without that value"

@@ -308,6 +308,8 @@ class Entry:
     resumed_ms: int = 0
     # In a stored end: whether a step, a called tool or an awaited job has failed.
     has_failed: bool = False
+    # In a stored end: `Recorded.is_erased`.
+    is_erased: bool = False
 
     def is_from(self, release: str) -> bool:
         """Whether this code is known to have written it."""

@@ -53,7 +53,7 @@ class Engine:
         if after is not None:
             for key in list(self.steps)[after:]:
                 del self.steps[key]
-        return await self._finish(self.client.job(run.id).retry())
+        return await self._finish(self.client.job(run.id).retry(force=True))
 
     async def _finish(self, job: Job[Any]) -> conformance.EngineRun:
         with pytest.raises(errors.ToolError, match="ConnectionError"):

@@ -83,7 +83,7 @@ class World:
             # A renamed agent doesn't find the stored responses.
             self.release = next(self.ids) if self.random.random() < 0.2 else self.release
             job, request = self.failed.pop(self.random.choice([-1, -1, 0]))
-            await job.retry()
+            await job.retry(force=True)
         else:
             request = self.next_request(await ui_messages(session))
             job = await session.submit("chat", request=request)

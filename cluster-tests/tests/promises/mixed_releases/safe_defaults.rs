@@ -9,11 +9,11 @@ use serde_json::{Value as Json, json};
 use snakepit_client::{JobRequest, Registration};
 use snakepit_cluster_tests::command::printed;
 use snakepit_cluster_tests::tools::{Lines, WORKERS};
-use snakepit_cluster_tests::{Cluster, Spec, within};
+use snakepit_cluster_tests::{Cluster, Spec, eventually, within};
 use snakepit_machine::SAFE_DEFAULTS_SINCE;
 use tempfile::TempDir;
 
-use super::{Release, lead, wait_for_highest_version};
+use super::{Release, lead};
 
 /// Longer than the wait for the next run of a cron job.
 const NEXT_RUN: Duration = Duration::from_secs(120);
@@ -137,9 +137,16 @@ async fn upgrade(cluster: &mut Cluster, id: u64) {
     cluster.restart(&[id]).await;
 }
 
+/// A version is in use from the first command that it decides, so this keeps writing.
 async fn wait_for_safe_defaults(cluster: &Cluster) {
-    wait_for_highest_version(cluster).await;
-    assert!(cluster.status(1).await.machine_version >= SAFE_DEFAULTS_SINCE);
+    eventually("version 18 is in use", || async {
+        cluster.succeed(&["session", "create"]);
+        let statuses = cluster.statuses().await?;
+        let lowest = statuses.iter().map(|it| it.machine_version).min();
+        let is_used = lowest >= Some(SAFE_DEFAULTS_SINCE);
+        is_used.then_some(()).ok_or(format!("version {lowest:?}"))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -157,6 +157,7 @@ async fn a_reused_id_reports_nothing_that_has_not_happened(caller: &Caller, sess
         "already used",
     );
     let retry = with("retry").request(RetryJobRequest {
+        force: true,
         session_id,
         name: "d".into(),
         position,

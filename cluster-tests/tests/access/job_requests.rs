@@ -309,8 +309,8 @@ async fn a_position_protects_a_later_job_with_the_same_name() {
     let (old, new) = (submit().await, submit().await);
     assert!(!client.cancel_job_at(&id, old).await.unwrap());
     assert!(client.cancel_job_at(&id, new).await.unwrap());
-    let error = client.retry_job_at(&id, old).await.unwrap_err();
+    let error = client.retry_job_at(&id, old, true).await.unwrap_err();
     assert!(error.to_string().contains("submitted again"), "{error}");
-    client.retry_job_at(&id, new).await.unwrap();
+    client.retry_job_at(&id, new, true).await.unwrap();
     assert!(client.job_status(&id).await.unwrap().is_open());
 }

@@ -105,6 +105,7 @@ impl Caller {
 
     pub async fn retry(&self, session: &str, name: &str) -> Result<(), Status> {
         let request = self.request(RetryJobRequest {
+            force: true,
             position: 0,
             session_id: session.into(),
             name: name.into(),

@@ -17,10 +17,12 @@ mod call;
 mod call_list;
 mod catalog;
 mod client;
+pub mod clock;
 mod cluster;
 mod commit;
 mod connection_string;
 mod connections;
+mod constraints;
 mod document;
 mod endpoint;
 mod error;
@@ -58,20 +60,23 @@ pub use client::{Client, ClientOptions, Consistency};
 pub use cluster::is_member;
 pub use commit::{Commit, Committed, ListChange, ListPart};
 pub use connection_string::ConnectionString;
+pub use constraints::find_unused_constraint;
 pub use document::{export_from_json, export_to_json};
 pub use endpoint::{Endpoint, parse_endpoints};
 pub use error::{ClientError, ErrorText};
 pub use export::Moment;
 pub use job::{
     Attention, BulkAction, BulkOrder, EndedAs, Job, JobFilter, JobId, JobPage, JobQuery,
-    JobRequest, JobState, JobTotals, Pauses, Schedules, ToolTotal, describe_risks,
-    risky_retry_refusal,
+    JobRequest, JobState, JobTotals, Pauses, RISKY_CHILD, Schedules, ToolTotal,
+    WAITS_FOR_REPEATABLE_CODE, describe_risks, refuses_retry, risky_retry_refusal,
 };
 pub use json::{any_to_json, argument_from_text};
 pub use optimization::{Lock, Optimization, Optimizing, Stopped};
 pub use program::{Program, PutProgram};
 pub use relay::Reached;
-pub use releases::{JobEffect, STRICT_ROLLOUT, rollout_seed, rollout_warnings};
+pub use releases::{
+    FORCED_ROLLOUT, JobEffect, STRICT_ROLLOUT, is_forced, rollout_seed, rollout_warnings,
+};
 pub use response::{Indexed, Page};
 pub use resumable::ItemStream;
 pub use schedules::{DeclaredSchedule, ScheduleState, explain_pause};

@@ -15,6 +15,14 @@ use crate::error::Result;
 /// id reaches it without a new command of the state machine.
 pub const STRICT_ROLLOUT: &str = "-strict";
 
+/// The id of a rollout contains this if the check of open jobs must not stop it.
+pub const FORCED_ROLLOUT: &str = "-force";
+
+/// Whether the rollout with this id comes from `deploy --force`.
+pub fn is_forced(rollout: &str) -> bool {
+    rollout.contains(FORCED_ROLLOUT)
+}
+
 /// The part of a rollout's id from which nodes derive the workers' hash seed. A deployer copies it from the current release,
 /// so it lasts as long as the pool, and the first standby workers know it before the pool exists.
 pub fn rollout_seed(rollout: &str) -> Option<&str> {
@@ -44,7 +52,7 @@ snakepit_machine::text_enum! {
 }
 
 impl JobEffect {
-    /// Whether `protect_jobs` prevents this.
+    /// Whether this stops a deploy that isn't forced.
     pub fn breaks(self) -> bool {
         matches!(self, Self::Block | Self::Fail | Self::Repeat | Self::Wait)
     }

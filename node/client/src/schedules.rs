@@ -131,8 +131,8 @@ impl Client {
             let pause = value(session::pause_variable(&name));
             let is_paused = pause.as_ref().is_some_and(pauses);
             let has_started = cursor.cron == schedule.expression();
-            let next_run_ms =
-                schedule.next_run_ms(if has_started { cursor.after_ms } else { now_ms });
+            let after_ms = if has_started { cursor.after_ms } else { now_ms };
+            let next_run_ms = cursor.owed_ms.or(schedule.next_run_ms(after_ms));
             let is_due = next_run_ms.is_some_and(|due_ms| due_ms <= now_ms);
             let state = match &variables {
                 _ if is_dev => ScheduleState::Dev,

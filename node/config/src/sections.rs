@@ -43,7 +43,9 @@ settings_struct! {
         /// Accept any caller without authentication, even over unencrypted connections from other machines. Use this only on
         /// a private network.
         insecure: bool = false;
-        /// Accept only clients and nodes that run as the same Unix user as this node. `snakepit cluster up` turns this on.
+        /// Accept only clients and nodes that run as the same Unix user as this node. Setting it to true, as
+        /// `snakepit cluster up` does, also makes that user the verified principal of local requests. Default: `true`, unless
+        /// the node has `node.key` or `node.insecure`.
         same_user_only: bool = false;
         /// Detect the machine's CPU, memory and accelerators, and add them as labels. See docs/operations/pools.md#node-labels-and-placement.
         detect_hardware: bool = true;
@@ -173,7 +175,7 @@ settings_struct! {
     /// Limits of the state and of requests. For limits of the state, the settings of the leader apply.
     LimitSettings {
         /// Maximum number of sessions in the cluster.
-        sessions_max: u64 = 100_000, 1..=1_000_000_000;
+        sessions_max: u64 = 1_000_000, 1..=1_000_000_000;
         /// Maximum number of variables in one session.
         variables_per_session_max: u64 = 6_000, 1..=10_000_000;
         /// Maximum size of one value.
@@ -191,8 +193,8 @@ settings_struct! {
         ttl_min_ms: u64 = 1_000, 1..=YEAR_MS;
         /// Maximum session TTL. Must be at least `limits.ttl_min_ms`.
         ttl_max_ms: u64 = 100 * YEAR_MS, 1_000..=100 * YEAR_MS;
-        /// After an outage, sessions and global programs live for at least their TTL or this time, whichever is shorter.
-        /// With 0, and after a restore, they get their full TTL. See docs/operations/cluster.md.
+        /// Applies only while the cluster has nodes of 0.10.0, where an outage restarts all TTLs: the maximum of that
+        /// extension, or 0 for no maximum. Otherwise an outage extends deadlines by its duration.
         outage_grace_max_ms: u64 = 0, 0..=100 * YEAR_MS;
         /// Maximum number of dependencies per variable. The same limit applies to its dependents.
         dependencies_per_variable_max: u64 = 256, 0..=100_000;
@@ -281,9 +283,10 @@ impl LimitSettings {
 settings_struct! {
     /// Defaults for new sessions, and the warning before a limit is reached.
     SessionSettings {
-        /// TTL for sessions created without one. Must lie between `limits.ttl_min_ms` and `limits.ttl_max_ms`. The Python
-        /// client requests 30 days by default.
-        default_ttl_s: u64 = 3_600, 1..=100 * YEAR_MS / 1_000;
+        /// TTL for sessions created without one, between `limits.ttl_min_ms` and `limits.ttl_max_ms`. With 0 they don't
+        /// expire, except that those of plain gRPC clients get one hour. Sessions of Python and MCP clients get at least 30
+        /// days.
+        default_ttl_s: u64 = 0, 0..=100 * YEAR_MS / 1_000;
         /// `doctor`, `cluster status` and the alerts warn from this percentage of `limits.sessions_max`, and of the other
         /// limits in docs/operations/capacity.md. For sessions, the node also logs a warning.
         warn_percent: u64 = 80, 1..=100;

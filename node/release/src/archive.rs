@@ -13,6 +13,8 @@ use crate::{BYTES_MAX, Contents};
 
 /// Maximum size of all source files.
 pub(crate) const SOURCE_BYTES_MAX: u64 = 128 << 20;
+/// Maximum number of files or packages that a message names.
+pub(crate) const NAMES_SHOWN: usize = 10;
 /// Maximum number of source files.
 pub(crate) const FILES_MAX: usize = 20_000;
 /// Leaves room for the headers, the lock and the settings.

@@ -524,7 +524,7 @@ impl<'a> Project<'a> {
         let missing =
             names.filter(|it| it.starts_with(char::is_alphanumeric) && !locked.contains(it));
         let missing: Vec<_> = missing.filter(|_| input == MANIFEST).collect();
-        let names = first_names(&missing, review::NAMES_SHOWN);
+        let names = first_names(&missing, crate::archive::NAMES_SHOWN);
         (!missing.is_empty()).then(|| format!("not installed, because {REQUIREMENTS} only pins what {MANIFEST} needs: {names}; hint: add them to `dependencies`"))
     }
 

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use snakepit_report::format::first_names;
 use snakepit_report::{Result, failed};
 
+use crate::archive::NAMES_SHOWN;
 use crate::exports::POETRY_LOCK;
 use crate::lock::{Package, packages, split_conditions};
 use crate::versions::satisfies;
 use crate::workspace::UV_LOCK;
-
-pub(crate) const NAMES_SHOWN: usize = 10;
 
 /// Fail with all pins that the workers' runtime cannot use. They come from the file `input`.
 pub(crate) fn check_conflicts(lock: &str, input: &str, requirements: &[String]) -> Result {

@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use snakepit_report::format::first_names;
 use snakepit_report::{Error, Result, failed};
 
-use crate::archive::{FILES_MAX, File, Files, MANIFEST, OWN_FOLDER, SOURCE_BYTES_MAX};
-use crate::review::NAMES_SHOWN;
+use crate::archive::{FILES_MAX, File, Files, MANIFEST, NAMES_SHOWN, OWN_FOLDER, SOURCE_BYTES_MAX};
 use crate::selection::{Patterns, Selection};
 use crate::{credentials, git};
 

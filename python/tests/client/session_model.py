@@ -240,10 +240,6 @@ class SessionMachine(RuleBasedStateMachine):
         if self.expect(lambda: on_real(self.session, step), answer, near_limits(self.state, [step])):
             self.become(after)
 
-    def allowed(self, step: tuple[Any, ...]) -> tuple[Any, ...]:
-        """Nodes cannot add to the numbers of sealed sessions."""
-        return ("set", *step[1:]) if self.sealed and step[0] == "add" else step
-
     @initialize(length=st.integers(0, 9))
     def begin_with_a_list(self, length: int) -> None:
         for first in range(0, length, 3):
@@ -251,7 +247,7 @@ class SessionMachine(RuleBasedStateMachine):
 
     @rule(step=writes)
     def write(self, step: tuple[Any, ...]) -> None:
-        self.apply(self.allowed(build(step)))
+        self.apply(build(step))
 
     @rule(step=reads)
     def read(self, step: tuple[Any, ...]) -> None:
@@ -366,7 +362,7 @@ class SessionMachine(RuleBasedStateMachine):
         """Its reads show one moment. If it writes, this is the moment of its end. Others write meanwhile."""
         steps = build(steps)
         is_alone = all(step[0] != "outside" for step in steps)
-        own = [self.allowed(step) for step in steps if step[0] != "outside"]
+        own = [step for step in steps if step[0] != "outside"]
         moments, answers = [self.state], []
 
         def run() -> None:
@@ -374,10 +370,10 @@ class SessionMachine(RuleBasedStateMachine):
             with Blocking(self.session._loop, block) if isinstance(self.session, Blocking) else block as t:
                 for step in steps:
                     if step[0] == "outside":
-                        self.apply(self.allowed(step[1]))
+                        self.apply(step[1])
                         moments.append(self.state)
                     else:
-                        answers.append(on_real(t, self.allowed(step)))
+                        answers.append(on_real(t, step))
 
         def explains(moment: State) -> bool:
             state = dict(moment)
@@ -403,7 +399,7 @@ class SessionMachine(RuleBasedStateMachine):
 
     @rule(step=writes, name=st.sampled_from(JOBS), argument=st.integers(0, 1) | texts, replace=st.booleans())
     def submit_with_a_change(self, step: Any, name: str, argument: Any, replace: bool) -> None:
-        step, argument, after = self.allowed(build(step)), build(argument), dict(self.state)
+        step, argument, after = build(step), build(argument), dict(self.state)
         deleted = [step[1]] if on_model(after, step) and step[0] == "delete" else []
         is_other = name in self.jobs and self.jobs[name][0] != argument and not replace
 
@@ -430,7 +426,7 @@ class SessionMachine(RuleBasedStateMachine):
     @rule(step=writes | reads)
     def step_in_a_job(self, step: Any) -> None:
         """It succeeds with its changes and its result, or fails without both."""
-        step, after = self.allowed(build(step)), dict(self.state)
+        step, after = build(step), dict(self.state)
         answer, limits = on_model(after, step), near_limits(self.state, [step])
         if max(size(step), size(answer)) > LIMITS["value_bytes_max"]:
             limits |= {"value_bytes_max", "message_bytes_max"}

@@ -169,7 +169,7 @@ def test_missing_initial_values_are_those_of_the_start(cluster: Cluster, session
 def test_errors_that_end_a_watch(cluster: Cluster, session: Any, client: Any) -> None:
     session.register("a", 0)
     with session.watch(initial=False) as watch:
-        session.close()
+        session.delete_session()
         with pytest.raises(errors.SessionNotFoundError):
             next(watch)
     with pytest.raises(errors.SessionNotFoundError), client.session("s9").watch() as watch:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
-from snakepit import Session, connect, current_job, durable, tool, workflow
+from snakepit import Session, connect, current_job, durable, step, tool, workflow
 
 
 @tool
@@ -64,6 +64,23 @@ def single() -> int:
 @workflow
 def parent(session: Session) -> Any:
     return session.submit("durable_probe", retries=2).result()
+
+
+def use_own_client() -> list[Any]:
+    with connect() as client:
+        named = [client.submit("durable_probe", job_name="named", retries=2).id for _ in range(2)]
+        stream = client.stream("durable_probe", timeout_s=50)
+        return [client.call("probe", timeout_s=50).value, list(stream), stream.job_id, named[-1]]
+
+
+@durable
+def client_in_job() -> list[Any]:
+    return use_own_client()
+
+
+@workflow
+def client_in_step() -> list[Any]:
+    return step(use_own_client)()
 
 
 @workflow

@@ -108,6 +108,16 @@ def test_jobs_without_safe_defaults_keep_their_rules() -> None:
     ):
         assert client.create_session("s").submit("parent").result(WAIT_S) == [7, 2]
         assert client.submit("caller").result(WAIT_S) == [50, "", None]
+        for tool in ("client_in_job", "client_in_step"):
+            *values, named = client.submit(tool).result(WAIT_S)
+            assert values == [[50, "", None], [[50, -1]], ""]
+            assert client.job(named).result(WAIT_S) == [7, 2]
+
+
+@pytest.mark.parametrize("tool", ["client_in_job", "client_in_step"])
+def test_the_own_client_of_a_new_job_cannot_send_a_clash(node: LocalCluster, tool: str) -> None:
+    with node.connect(timeout_s=WAIT_S) as client, pytest.raises(errors.SnakepitError, match="is both"):
+        client.submit(tool).result(WAIT_S)
 
 
 def test_a_workflow_cannot_submit_a_clash(session: Any) -> None:

@@ -18,18 +18,20 @@ pytestmark = needs_nodes
 def test_relative_times_ignore_the_callers_clock(tmp_path, skew_s):
     clock = Clock(tmp_path)
     clock.advance(skew_s)
-    with local_cluster() as cluster, cluster.connect() as client:
+    with local_cluster(adapter="tests.console.tools") as cluster, cluster.connect() as client:
 
         def run(*words):
             command = [os.environ["SNAKEPIT_BIN"], *words, "-o", "json", "--endpoints", cluster.endpoints[0]]
-            done = subprocess.run(command, env=os.environ | clock.environment, capture_output=True, check=True)
+            done = subprocess.run(
+                command, env=os.environ | clock.environment, capture_output=True, check=True
+            )
             return done.stdout.decode()
 
         shop = client.create_session("shop")
         shop["api_key"] = "hunter2"
         shop["api_key"] = "removed"
-        shop.submit("unknown", job_name="later")
-        run("session", "fork", "shop", "--at", "0s", "copy")
+        shop.submit("confirm", job_name="later", text="?")
+        run("session", "fork", "shop", "--at", "0s", "--as", "copy")
         assert client.session("copy")["api_key"] == "removed"
         assert "removed" in run("log", "state", "--at", "0s", "--session", "shop")
         assert "hunter2" in run("log", "replay", "--since", "10m")

@@ -52,7 +52,7 @@ def test_a_failed_job_shows_its_attempts_and_is_retried_once(page, session):
     page.get_by_role("button", name="Retry the job").click()
     expect(page.locator("#values")).to_contain_text("It returned:\n7")
     expect(page.locator("#facts")).to_contain_text(f"Runs as{getpass.getuser()}")
-    expect(page.get_by_role("link", name="its earlier attempts")).to_be_visible()
+    expect(column(page, "Earlier call")).to_have_count(2)
     second.get_by_role("button", name="Retry the job").click()
     expect(second.locator("#problem")).to_contain_text("was submitted again meanwhile")
 

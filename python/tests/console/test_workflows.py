@@ -133,7 +133,7 @@ def test_a_typed_answer_is_never_replaced_by_a_button(page, session):
     page.get_by_role("button", name="Approve").click()
     expect(page.locator("#problem")).to_contain_text("two answers")
     page.get_by_label("Another answer").press("Enter")
-    assert job.result() == "only up to 20"
+    expect(entry(page, "ask")).to_contain_text('"only up to 20"')
 
 
 def test_bidi_controls_are_shown_and_not_obeyed(page, session):

@@ -91,7 +91,7 @@ def test_other_users_see_neither_the_variable_nor_the_steps(nodes, session, outs
 
 def test_a_wait_survives_a_restore(nodes, session, outside, restore):  # noqa: F811
     job = submit_review(session, outside)
-    nodes.command("backup", backup := f"{outside.path}/backup")
+    nodes.back_up(backup := f"{outside.path}/backup")
     with connect(restore(backup), timeout_s=WAIT_S) as copy:
         copy.put_pool(POOL, pool_of(approval_tools, 1))
         copy.resume_jobs()

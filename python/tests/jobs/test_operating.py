@@ -53,7 +53,7 @@ def test_a_restore_starts_nothing(
     charge = session.submit("note", outside=outside.path, text="charge", when_ended=[once])
     wait_until(lambda: len(outside.visits()) == 2)
     backup = f"{outside.path}/backup"
-    nodes.command("backup", backup)
+    nodes.back_up(backup)
     outside.open()
     assert [job.result(WAIT_S) for job in (again, once, charge)] == ["again", "once", "charge"]
 

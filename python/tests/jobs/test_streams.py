@@ -214,7 +214,7 @@ def test_only_the_strings_of_atomic_generators_are_joined(client: Any, session: 
         assert (list(stream), stream.result) == (items, result)
     stream = session.submit("single").stream()
     assert (list(stream), stream.result) == ([], 1)
-    with pytest.raises(errors.Invalid, match="not serial"):
+    with pytest.raises(errors.Invalid, match="not durable"):
         list(client.stream("numbers", options=CallOptions(idempotency_key="k"), to=1))
 
 

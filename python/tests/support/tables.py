@@ -11,8 +11,17 @@ from snakepit import CallOptions, Session, durable, step, testing, tool, workflo
 from snakepit._tools import _table_changes
 
 # On these, the client gets a description of the table.
-RESULTS = ("call", "keyed call", "nested result", "job", "item", "returned", "last item of a job")
-OTHERS = ("argument", "nested argument", "job argument", "item of a job", "step", "child job")
+RESULTS = (
+    "call",
+    "keyed call",
+    "nested result",
+    "job",
+    "item",
+    "returned",
+    "item of a job",
+    "last item of a job",
+)
+OTHERS = ("argument", "nested argument", "job argument", "step", "child job")
 
 
 @dataclass

@@ -205,7 +205,7 @@ def test_result_is_equal_with_typed_results(path: str) -> None:
         assert_equal(frames.send(path, VISITS).arrived, VISITS)
 
 
-@pytest.mark.parametrize("path", ["nested argument", "item of a job", "step", "child job"])
+@pytest.mark.parametrize("path", ["nested argument", "step", "child job"])
 def test_conversion_stays_and_is_reported(frames: Paths, path: str) -> None:
     """The digests in open journals depend on these values."""
     trip = frames.send(path, VISITS)
@@ -288,9 +288,13 @@ def test_damaged_or_oversized_description_is_ignored(tables: bytes) -> None:
 
 
 def test_warning_names_no_column_of_a_sealed_session() -> None:
-    @tool
-    def visits(session: Session) -> Iterator[pd.DataFrame]:
-        yield VISITS
+    @step
+    def load() -> pd.DataFrame:
+        return VISITS
+
+    @workflow
+    def visits(session: Session) -> None:
+        load()
 
     with testing.connect([visits]) as client, table_warnings() as warnings:
         client.create_session("sealed:ada", subject="ada").submit(visits).result()

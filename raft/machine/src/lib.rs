@@ -16,6 +16,8 @@ pub mod glob;
 pub mod incomplete;
 mod job;
 mod job_lookup;
+mod job_marks;
+mod job_signals;
 pub mod json;
 mod kept;
 mod lifetime;
@@ -54,12 +56,15 @@ pub use event::{
     CallRead, CallRecord, Cause, Event, EventCall, Origin, Past, Payload, Principal, Removal,
 };
 pub use job::{
-    ATTEMPT_PREFIX, AttemptRow, Dependent, EntryPhase, JobEnding, JobOptions, JobOutcome, JobPlace,
-    JobQueue, JobRow, JobRules, JobState, JobSteps, JobWaiters, LineLinks, OPEN_EPOCH, OpenWait,
-    PaceRow, PausesRow, Postponement, Rate, ReadyKey, SERIAL_GUESS, SerialGuess, SessionJobsRow,
-    ToolJobsRow, WorkflowRow, attempt_id, attempt_node, attempt_of, check_job_name, submit_digest,
+    ATTEMPT_PREFIX, AttemptRow, ConsumedSignal, Dependent, EntryPhase, JobEnding, JobOptions,
+    JobOutcome, JobPlace, JobQueue, JobRow, JobRules, JobState, JobSteps, JobWaiters, LineLinks,
+    OPEN_EPOCH, OpenWait, PaceRow, PausesRow, Postponement, Rate, ReadyKey, SERIAL_GUESS,
+    SerialGuess, SessionJobsRow, ToolJobsRow, WorkflowRow, attempt_id, attempt_node, attempt_of,
+    check_job_name, submit_digest,
 };
 pub use job_lookup::{JobRows, JobWait};
+pub use job_marks::{EARLIER_WORKERS, FIRST_SUBMIT, PARENT, first_submit, is_mark, retry_mark};
+pub use job_signals::EarlierSignals;
 pub use kept::Kept;
 pub use lifetime::Lifetime;
 pub use limits::{
@@ -76,7 +81,7 @@ pub use limits::{
 pub use list::ListKey;
 pub use list_items::ListItems;
 pub use memory::MemoryRows;
-pub use outages::OutagesRow;
+pub use outages::{Downtime, OutagesRow};
 pub use overlay::{Changes, Overlay};
 pub use proposal::{Command, Proposal};
 pub use rejection::{Rejection, RejectionKind};

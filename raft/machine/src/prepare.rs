@@ -115,6 +115,7 @@ pub fn prepare(
         | Body::StopJobs(_)
         | Body::StartPacedJob(_)
         | Body::StartNewJob(_)
+        | Body::StartSafeRun(_)
         | Body::CancelWithChildren(_)
         | Body::PutStep(_)
         | Body::PutSignalStep(_)

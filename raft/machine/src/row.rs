@@ -88,6 +88,14 @@ pub enum RowKey {
     SessionExtension(String),
     /// A global program that does so, by id.
     ProgramExtension(String),
+    /// The lifetimes of users' tokens.
+    TokenLifetimes,
+    /// A write that a job has consumed: session id, variable name and the write's position. Position 0 has the variable's
+    /// [`Row::SignalHeads`].
+    ConsumedSignal(String, String, u64),
+    /// An open cron job whose runs follow the rules of version 18, by the position of its submit. Its row is
+    /// [`Row::Deadline`].
+    SafeRuns(u64),
 }
 
 /// Key for a request among the answers that outlive sessions.
@@ -120,6 +128,8 @@ pub enum RowPrefix {
     EndedJobEpoch(String, u64),
     /// The steps of the ended jobs of one epoch.
     JobSteps(String, u64),
+    /// The consumed signals.
+    ConsumedSignals(String),
 }
 
 impl RowPrefix {
@@ -141,6 +151,9 @@ impl RowPrefix {
             Self::EndedJobEpoch(session_id, epoch) => {
                 RowKey::EndedJob(session_id.clone(), *epoch, String::new())
             }
+            Self::ConsumedSignals(session_id) => {
+                RowKey::ConsumedSignal(session_id.clone(), String::new(), 0)
+            }
             Self::JobSteps(session_id, epoch) => {
                 RowKey::JobSteps(session_id.clone(), *epoch, String::new())
             }
@@ -155,6 +168,7 @@ impl RowPrefix {
             | (Self::Programs(a), RowKey::Program(b, _))
             | (Self::Tools(a), RowKey::Tool(b, _))
             | (Self::EndedJobs(a), RowKey::EndedJob(b, _, _))
+            | (Self::ConsumedSignals(a), RowKey::ConsumedSignal(b, _, _))
             | (Self::Lists(a), RowKey::Chunk(b, _, _)) => a == b,
             (Self::List(a, name), RowKey::Chunk(b, key_name, _)) => a == b && name == key_name,
             (Self::ListBefore(a, name, end), RowKey::Chunk(b, key_name, first)) => {
@@ -236,6 +250,14 @@ pub enum Row {
     Outages(crate::OutagesRow),
     /// For [`RowKey::SessionExtension`] and [`RowKey::ProgramExtension`]: the deadline under which it is listed.
     Extension(u64),
+    /// For [`RowKey::TokenLifetimes`], by user: that of the newest token that was given an end, in milliseconds.
+    TokenLifetimes(BTreeMap<String, u64>),
+    /// For [`RowKey::OutageEnd`], if an outage has recorded its duration.
+    Downtimes(crate::OutagesRow, Vec<crate::Downtime>),
+    /// For [`RowKey::ConsumedSignal`].
+    ConsumedSignal(crate::ConsumedSignal),
+    /// For [`RowKey::ConsumedSignal`] with position 0: by the glob of its wait, the latest write that was consumed.
+    SignalHeads(BTreeMap<String, u64>),
 }
 
 /// State of the whole cluster.
@@ -336,6 +358,12 @@ impl SessionRow {
     /// Whether to record a use at this time: a tenth of the time to live has passed since the last one.
     pub fn wants_touch(&self, time_ms: u64) -> bool {
         time_ms.saturating_sub(self.touched_ms) >= self.ttl_ms / 10
+    }
+
+    /// Whether a day has passed since the last recorded use. Then a read is recorded too, so that the session doesn't look
+    /// idle for a tenth of a long time to live.
+    pub fn wants_daily_touch(&self, time_ms: u64) -> bool {
+        time_ms.saturating_sub(self.touched_ms) >= 24 * 3_600_000
     }
 }
 

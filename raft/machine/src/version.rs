@@ -118,9 +118,54 @@ impl Version {
         self.0 >= 14
     }
 
+    /// Changing the access rules of a variable also needs the right to read it.
+    pub(crate) fn guards_access_rules(self) -> bool {
+        self.0 >= 18
+    }
+
     /// An outage extends a deadline only once, and by at most [`Limits::outage_grace_max_ms`].
     pub(crate) fn caps_outage_grace(self) -> bool {
         self.0 >= 15
+    }
+
+    /// An outage extends deadlines by its duration, instead of granting a grace period.
+    pub(crate) fn adds_only_downtime(self) -> bool {
+        self.0 >= 18
+    }
+
+    /// A use of a session is recorded at least daily, however long its time to live is.
+    pub(crate) fn records_uses_daily(self) -> bool {
+        self.0 >= 18
+    }
+
+    /// A variable of type [`ANY`](crate::types::ANY) stores a value without converting it to the type of the previous one.
+    pub(crate) fn stores_any_exactly(self) -> bool {
+        self.0 >= 18
+    }
+
+    /// The answers to requests are stored for a day, instead of ten minutes.
+    pub(crate) fn keeps_answers_for_a_day(self) -> bool {
+        self.0 >= 18
+    }
+
+    /// New jobs are marked, see [`FIRST_SUBMIT`](crate::FIRST_SUBMIT).
+    pub(crate) fn marks_jobs(self) -> bool {
+        self.0 >= 18
+    }
+
+    /// A workflow's entry says whether it consumes a signal.
+    pub(crate) fn records_consumed_signals(self) -> bool {
+        self.0 >= 18
+    }
+
+    /// A cron job takes over the due run of the one that it replaces.
+    pub(crate) fn keeps_due_runs(self) -> bool {
+        self.0 >= 18
+    }
+
+    /// The lifetime of a new token is recorded, so that a renewal can inherit it.
+    pub(crate) fn records_token_lifetimes(self) -> bool {
+        self.0 >= 18
     }
 }
 

@@ -25,8 +25,6 @@ version = "1"
 
 [tool.snakepit]
 adapter = "shop"
-protect_jobs = true
-protect_jobs_strict = true
 """
 TOOLS = """
 from snakepit import Session, step, workflow

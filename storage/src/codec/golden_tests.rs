@@ -243,6 +243,7 @@ fn golden_keys() {
             RowKey::ProgramExtension("program-1".into()),
         ),
         ("users", RowKey::Users),
+        ("token_lifetimes", RowKey::TokenLifetimes),
         ("nodes", RowKey::Nodes),
         ("backup", RowKey::Backup),
         ("releases", RowKey::Releases),

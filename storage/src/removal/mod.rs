@@ -19,7 +19,6 @@ mod plan;
 
 use std::collections::BTreeSet;
 
-use snakepit_machine::evolve::REQUESTS_KEPT_MS;
 use snakepit_machine::{Event, Payload, stored};
 use snakepit_proto::events::schema::Wire;
 
@@ -27,7 +26,7 @@ pub use self::plan::{Fate, Kind, Plan};
 use crate::identity::now_ms;
 
 /// Minimum age of a cut, in milliseconds. No client still retries a request from before it.
-pub const CUT_AGE_MIN_MS: u64 = REQUESTS_KEPT_MS;
+pub const CUT_AGE_MIN_MS: u64 = 600_000;
 /// The number of the field `Event.event_removed`.
 const EVENT_REMOVED: u32 = 93;
 

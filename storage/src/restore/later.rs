@@ -231,6 +231,7 @@ impl Later {
                     roles: row.roles,
                     sessions: row.sessions,
                     tokens: row.tokens,
+                    lifetime_ms: 0,
                 }),
             });
         }

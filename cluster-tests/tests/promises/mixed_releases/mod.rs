@@ -7,6 +7,7 @@ mod clients;
 mod consensus;
 mod external_workers;
 mod old_members;
+mod safe_defaults;
 mod workflows;
 
 use std::fs;

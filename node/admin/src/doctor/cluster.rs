@@ -6,6 +6,7 @@ use futures_util::StreamExt as _;
 use snakepit_client::{Client, EventQuery, StatusResponse};
 use snakepit_local::NodeRecord;
 use snakepit_local::check::{Check, Checks, Verdict};
+use snakepit_machine::VERSIONS;
 use snakepit_raft::CLOCKS_AGREE_MS;
 use snakepit_report::format::{counted, short_hash};
 use snakepit_report::{Error, Result, failed};
@@ -46,6 +47,7 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
         return checks.checks;
     }
     versions(&mut checks, &live);
+    machine_version(&mut checks, &live);
     if let Some(problem) = problems::two_histories(&nodes) {
         checks.fail("leader", problem, problems::HISTORIES_HINT);
         return checks.checks;
@@ -204,6 +206,25 @@ fn versions(checks: &mut Checks, live: &[&StatusResponse]) {
     let found = format!("the CLI has {own}, {}", others.join(", "));
     let remedy = "use the same release for all nodes and the CLI";
     checks.warn("versions", found, remedy);
+}
+
+/// Reports the upgraded nodes whose settings keep the cluster on the rules of an earlier release.
+fn machine_version(checks: &mut Checks, live: &[&StatusResponse]) {
+    let newest = *VERSIONS.end();
+    let upgraded = live
+        .iter()
+        .filter(|it| it.version == env!("CARGO_PKG_VERSION"));
+    let limits = upgraded.filter_map(|it| Some((it.node_id, it.own.as_ref()?.machine_version)));
+    let limits = limits.filter(|(_, max)| *max < newest);
+    let limits = Vec::from_iter(limits.map(|(id, max)| format!("{max} on node {id}")));
+    if !limits.is_empty() {
+        let found = format!(
+            "raft.machine_version_max is {}, so the fixes that need state machine version {newest} are off",
+            limits.join(", ")
+        );
+        let remedy = "once you no longer need to roll back, remove the setting, and restart these nodes one at a time";
+        checks.warn("state machine", found, remedy);
+    }
 }
 
 /// The newest term, and the leaders that its nodes name.

@@ -124,7 +124,8 @@ fn check_failed(checks: &mut Checks, totals: &JobTotals) {
         checks.ok(JOBS, format!("none {period}"));
     }
     warn_if_unfinished(checks, JOBS, Attention::Failed, totals);
-    let remedy = "find the cause with `snakepit job show`, then run `snakepit job retry --all --tool TOOL --skip-risky`";
+    let remedy =
+        "find the cause with `snakepit job show`, then run `snakepit job retry --all --tool TOOL`";
     for (found, _) in describe_totals(totals, &format!("failed {period}")) {
         checks.warn(JOBS, found, remedy);
     }

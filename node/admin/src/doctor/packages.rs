@@ -53,7 +53,9 @@ fn check_outdated(checks: &mut Checks, workers: &[Worker]) {
         .filter(|worker| !worker.python_version.is_empty() && is_before(&worker.sdk_version, OWN));
     for (pool, release) in BTreeSet::from_iter(older.map(|it| (&it.pool, &it.sdk_version))) {
         let found = format!("workers of pool {pool} have the older Python package {release}");
-        let remedy = format!("install {OWN} for these workers, and for all clients");
+        let remedy = format!(
+            "install {OWN} for these workers, and for all clients; until then, new jobs of their tools follow the older package's rules"
+        );
         checks.warn("packages", found, remedy);
     }
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use snakepit_client::{Client, ClientError, STRICT_ROLLOUT, rollout_seed, rollout_warnings};
+use snakepit_client::{
+    Client, ClientError, FORCED_ROLLOUT, STRICT_ROLLOUT, is_forced, rollout_seed, rollout_warnings,
+};
 use snakepit_machine::RELEASE_PART_BYTES;
 use snakepit_machine::wording::promises_automatic_start;
 use snakepit_proto::cluster::{JobCheck, PoolReleases, Release, RolloutProgress};
@@ -35,6 +37,8 @@ pub struct Rollout<'a> {
     shown: BTreeMap<u64, String>,
     /// Those about the project, and those that the rollout adds.
     pub warnings: Warnings,
+    /// Whether it goes ahead even if it breaks open jobs.
+    pub is_forced: bool,
     /// What the release does to open jobs, once a node has checked that.
     pub job_check: Option<JobCheck>,
 }
@@ -69,6 +73,7 @@ impl<'a> Rollout<'a> {
             has_joined: false,
             shown: BTreeMap::new(),
             warnings: Warnings::new(notes, false),
+            is_forced: false,
             job_check: None,
         }
     }
@@ -128,6 +133,9 @@ impl<'a> Rollout<'a> {
             .add_for_pool(Some(self.client), &self.pool, definition)
             .await?;
         self.warnings.check()?;
+        if self.is_forced {
+            self.release.rollout += FORCED_ROLLOUT;
+        }
         if self.warnings.is_strict {
             self.release.rollout += STRICT_ROLLOUT;
         }
@@ -140,7 +148,9 @@ impl<'a> Rollout<'a> {
         // The command was probably killed and repeated.
         if let Some(candidate) = releases.candidate.filter(is_same) {
             let is_strict = candidate.rollout.ends_with(STRICT_ROLLOUT);
-            if candidate.uploaded < candidate.size && is_strict == self.warnings.is_strict {
+            let has_same_options = is_strict == self.warnings.is_strict
+                && is_forced(&candidate.rollout) == self.is_forced;
+            if candidate.uploaded < candidate.size && has_same_options {
                 self.release.rollout = candidate.rollout;
                 return Ok(());
             }

@@ -1,7 +1,6 @@
 //! What a release does to its pool's schedules.
 
 use std::fmt;
-use std::time::UNIX_EPOCH;
 
 use serde::Serialize;
 use snakepit_client::{Client, DeclaredSchedule, Pool, ScheduleState};
@@ -62,18 +61,13 @@ pub async fn schedule_changes(
     };
     let state = |name: &str| states.iter().find(|it| it.name == name);
     let is_paused = |name: &str| state(name).is_some_and(|it| it.state == ScheduleState::Paused);
-    let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 1_000;
+    let now_ms = snakepit_client::clock::now_ms() / 1_000 * 1_000;
     let mut changes = Vec::new();
     for (name, schedule) in after {
-        let mut notes = cron::caveats(&schedule.cron);
+        let notes = cron::caveats(&schedule.cron);
         let change = match before.remove(&name) {
             Some(earlier) if earlier == schedule => continue,
-            Some(earlier) => {
-                let restarted =
-                    state(&name).filter(|_| earlier.expression() != schedule.expression());
-                notes.extend(restarted.and_then(|it| describe_dropped(it, now_ms)));
-                "changed"
-            }
+            Some(_) => "changed",
             None => "added",
         };
         let paused = is_paused(&name);
@@ -101,7 +95,7 @@ pub async fn schedule_changes(
     changes
 }
 
-/// Names the due times that an expression leaves without a run. The leader may have recorded them already.
+/// Names the due times that a removed schedule leaves without a run. The leader may have recorded them already.
 fn describe_dropped(earlier: &DeclaredSchedule, now_ms: u64) -> Option<String> {
     let expression = earlier.schedule.expression();
     let waiting = earlier

@@ -29,6 +29,9 @@ pub(crate) struct Args {
     /// Fail on any warning, before traffic switches
     #[arg(long)]
     strict: bool,
+    /// Deploy even if the release breaks open jobs, can't be checked against them, or shares a tool name with another project
+    #[arg(long)]
+    force: bool,
     /// Override a pool setting of the project, such as size=8; can be repeated
     #[arg(long, value_parser = assignment, value_name = "KEY=VALUE")]
     set: Vec<Assignment>,
@@ -41,9 +44,26 @@ const FILES: &[Column<(String, u64)>] = &[
     }),
 ];
 
+/// Refuse the settings that ask for an unprotected deploy, because they have no effect.
+fn check_protection(project: &mut Project, is_forced: bool) -> Result {
+    for name in ["protect_jobs", "protect_jobs_strict"] {
+        if is_forced {
+            // Nodes of 0.10.0 read these settings instead of the rollout's id.
+            project.settings.remove(name);
+        } else if project.settings.get(name).is_some_and(|it| *it == false) {
+            let problem =
+                format!("{name} = false has no effect, because every deploy protects open jobs");
+            return Err(crate::Error::usage(problem)
+                .hint("remove it; to deploy a release that breaks jobs, pass --force"));
+        }
+    }
+    Ok(())
+}
+
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let mut project = Project::read(&args.project)?;
     apply(&mut project.settings, args.set)?;
+    check_protection(&mut project, args.force)?;
     let client = match context.client() {
         client if !args.dry_run => Some(client?),
         Ok(client) if is_reachable(&client).await => Some(client),
@@ -98,5 +118,6 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     note!("deploying release {id} of {pool}: {count}, {size}");
     let mut next = Rollout::new(client, pool, release, bundle.bytes, print_note);
     next.warnings = warnings;
+    next.is_forced = args.force;
     rollout::follow(context, client, next, interrupted()).await
 }

@@ -1,8 +1,6 @@
 //! Runs a rollout in the foreground, and prints its result.
 
 use serde_json::json;
-use snakepit_admin::overlaps::{REMEDY, overlaps};
-use snakepit_admin::pools::fetch;
 use snakepit_admin::releases::{Coverage, Rollout, current_schedules, schedule_changes};
 use snakepit_client::Client;
 use snakepit_proto::{hex, release_id};
@@ -37,13 +35,6 @@ pub(crate) async fn follow(
         rollout.warnings.add(&format!(
             "node {node} does not serve the release yet; it switches once it has caught up with the cluster"
         ));
-    }
-    // This would wait for the pending nodes.
-    if deployed.pending.is_empty() {
-        let pools = fetch(client, |_| {}).await.unwrap_or_default();
-        for overlap in overlaps(&pools, Some(pool)) {
-            rollout.warnings.add(&format!("{overlap}; hint: {REMEDY}"));
-        }
     }
     let findings = rollout
         .job_check

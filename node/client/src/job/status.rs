@@ -1,17 +1,15 @@
 //! What a node says about a job.
 
 use std::ops::Deref;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Map, Value as Json};
 use snakepit_machine::wording::{join_hint, split_hint};
 use snakepit_proto::session;
 
-use super::request::millis;
 use super::{JobId, JobState};
 use crate::error::Result;
 use crate::json::any_to_json;
-use crate::{CallAnswer, ClientError};
+use crate::{CallAnswer, ClientError, clock};
 
 const RETRY: &str = "resubmit it with `snakepit job retry --skip-risky`";
 /// A wait without a deadline is stored as due after `limits.ttl_max_ms`, which is 100 years by default.
@@ -102,7 +100,7 @@ impl Job {
         self.due_ms.saturating_sub(self.submitted_ms) < NEVER_MS
     }
 
-    /// The time since it was due or last started, by the clock of this machine.
+    /// The time since it was due or last started.
     pub fn overdue_ms(&self) -> u64 {
         since(self.due_ms.max(self.submitted_ms).max(self.started_ms))
     }
@@ -192,8 +190,7 @@ impl Job {
 
 /// The time since a moment in milliseconds since 1970; 0 for a later one.
 pub(super) fn since(time_ms: u64) -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    millis(now.unwrap_or_default()).saturating_sub(time_ms)
+    clock::now_ms().saturating_sub(time_ms)
 }
 
 #[cfg(test)]

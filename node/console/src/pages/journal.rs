@@ -27,7 +27,7 @@ pub(super) fn timeline(job: &Job) -> Block {
             .chain(step.children.iter().map(child));
         vec![
             number(step),
-            name(step),
+            name_in_timeline(job, step),
             Text::time(step.started_ms),
             step_values::arguments(step).unwrap_or_else(Text::none),
             outcome(job, step),
@@ -58,6 +58,20 @@ pub(crate) fn name(step: &JobStep) -> Text {
     match step.name.as_str() {
         name if name.is_empty() || name == step.kind => Text::plain(&step.kind),
         name => Text::dim(&step.kind) + " " + Text::plain(name),
+    }
+}
+
+/// A cut can begin at the end of an operation, which has no row of its own to refer to.
+fn name_in_timeline(job: &Job, step: &JobStep) -> Text {
+    let start = step
+        .name
+        .strip_prefix("from ")
+        .filter(|_| step.kind == "cut");
+    match start.and_then(|start| start.parse::<u32>().ok()) {
+        Some(start) if job.steps.iter().all(|it| it.number != start) => {
+            Text::dim(&step.kind) + " to resume an earlier operation"
+        }
+        _ => name(step),
     }
 }
 

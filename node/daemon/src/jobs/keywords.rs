@@ -54,6 +54,9 @@ impl Jobs {
         &self,
         context: &RequestContext,
     ) -> Result<bool, Failure> {
+        if context.has_earlier_defaults {
+            return Ok(true);
+        }
         let call_id = &context.origin.call_id;
         let job = self.replica.state.rows().job_of_call(call_id)?;
         match job {

@@ -9,9 +9,9 @@ use snakepit_client::JobId;
 use snakepit_json::{READS_JSON, canonical};
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
-    Answer, Body, CALL_EXTRA_BYTES_MAX, Commit, CommitJobs, CreateSession, JobOptions,
-    JobRows as _, Origin, Reason, Rejection, Replace, RowsExt as _, SERIAL_GUESS, SubmitJob,
-    attempt_of, check_job_name, submit_digest,
+    Answer, Body, CALL_EXTRA_BYTES_MAX, Commit, CommitJobs, CreateSession, EARLIER_WORKERS,
+    JobOptions, JobRows as _, Origin, Reason, Rejection, Replace, RowsExt as _, SERIAL_GUESS,
+    SubmitJob, attempt_of, check_job_name, submit_digest,
 };
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
@@ -42,6 +42,8 @@ pub(crate) struct ResolvedSubmit {
     pub submit: Submit,
     pub serial: Serial,
     pub keywords: Keywords,
+    /// See [`EARLIER_WORKERS`].
+    pub has_earlier_workers: bool,
 }
 
 /// Whether a job must wait for the earlier serial jobs of its session.
@@ -274,6 +276,7 @@ impl Jobs {
             mut submit,
             serial,
             keywords,
+            has_earlier_workers,
         }: ResolvedSubmit,
         mut job: SubmitJob,
         now_ms: u64,
@@ -288,6 +291,9 @@ impl Jobs {
             .extend(ids.filter_map(|key| submit.metadata.remove_entry(key)));
         if serial == Serial::Provisional {
             job.metadata.insert(SERIAL_GUESS.to_owned(), String::new());
+        }
+        if has_earlier_workers {
+            job.metadata.insert(EARLIER_WORKERS.into(), String::new());
         }
         let streamed = submit.metadata.remove_entry(STREAMED_KEY);
         let mut request = ExecuteToolRequest {

@@ -264,7 +264,7 @@ pub(crate) fn job_to_response(job: Job) -> Result<ExecuteToolResponse, Failure> 
     let id = job.id();
     let (reason, hint) = split_hint(&job.reason);
     let describe_ending = |how: &str| {
-        let hint = hint.unwrap_or("`snakepit job retry --skip-risky` runs it again");
+        let hint = hint.unwrap_or("`snakepit job retry` runs it again");
         format!("job {id} {how}: {reason}; hint: {hint}")
     };
     let (is_open, outcome) = (job.is_open(), job.last_outcome());

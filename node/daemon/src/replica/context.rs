@@ -125,6 +125,7 @@ impl Replica {
             timeout: options.timeout,
             idempotency_key: options.idempotency_key,
             resumes_job: options.resumes_job,
+            has_earlier_defaults: options.has_earlier_defaults,
             correlation_id: CorrelationId::new(options.correlation_id),
             trace: options.trace,
             response_reads: options.call.as_ref().and_then(ResponseReads::for_call),

@@ -42,7 +42,6 @@ pub(crate) mod versions;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -103,8 +102,6 @@ pub struct Replica {
     /// The start time of the latest read that the leader confirmed.
     confirmed_read: Mutex<Option<Instant>>,
     health: health::Health,
-    /// The highest log index of a write to a sealed session through this node.
-    last_sealed_write: AtomicU64,
 }
 
 impl std::fmt::Debug for Replica {
@@ -128,8 +125,7 @@ impl Replica {
         let request_permits = Quota::new(settings.limits.concurrent_requests_max);
         let watch_permits = Quota::new(settings.limits.watches_max);
         let user = settings
-            .node
-            .same_user_only
+            .verifies_local_user()
             .then(snakepit_client::local_user::name);
         let processors = std::thread::available_parallelism().map_or(1, Into::into);
         Arc::new(Self {
@@ -148,7 +144,6 @@ impl Replica {
             touches: Arc::default(),
             confirmed_read: Mutex::default(),
             health: health::Health::default(),
-            last_sealed_write: AtomicU64::new(0),
         })
     }
 
@@ -305,10 +300,6 @@ impl Replica {
                 _ => break proposed,
             }
         };
-        if is_sealed(&session_id) {
-            self.last_sealed_write
-                .fetch_max(proposed.index, Ordering::Relaxed);
-        }
         let config = || self.state.session_config(&session_id).ok().flatten();
         let mut session_config = config();
         if session_config.is_none() && !session_id.is_empty() && proposed.outcome.is_ok() {

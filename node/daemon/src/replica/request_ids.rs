@@ -25,6 +25,7 @@ pub(super) fn has_client_request_id(body: &Body) -> bool {
         Body::Commit(commit) => commit.call.is_none(),
         Body::CommitJobs(body) => body.commit.call.is_none() && body.end.is_none(),
         Body::StartJob(_) | Body::StartNewJob(_) | Body::WakeJob(_) | Body::ReleaseJob(_) => false,
+        Body::StartSafeRun(_) => false,
         Body::StartPacedJob(_) | Body::WaitJob(_) | Body::SuspendWorkflow(_) => false,
         _ => true,
     }

@@ -88,6 +88,9 @@ pub struct RequestContext {
     pub idempotency_key: String,
     /// Whether a call may only wait for a job that an earlier attempt submitted, and must not submit one.
     pub(crate) resumes_job: bool,
+    /// Whether the caller says that it is part of a job without safe defaults. Such a job's own clients have no call
+    /// token.
+    pub(crate) has_earlier_defaults: bool,
     /// Correlates related requests. Empty if the caller sent none and isn't calling a tool.
     pub(crate) correlation_id: CorrelationId,
     /// The parent for this request's spans: this node's own span if it records traces, and otherwise the caller's.

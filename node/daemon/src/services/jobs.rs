@@ -86,6 +86,7 @@ pub(crate) async fn commit_jobs(
                 submit,
                 serial,
                 keywords: Keywords::Distinct,
+                has_earlier_workers: false,
             };
             submits.into_iter().map(to_resolved).collect()
         }

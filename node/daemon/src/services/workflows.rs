@@ -57,7 +57,7 @@ pub(super) async fn append_journal(
     let submits = scope
         .node
         .catalog
-        .resolve_serial_flags(submits, !job.without_session)
+        .resolve_serial_flags(submits, !job.without_session, &context.origin.worker)
         .await?;
     let changes = CommitJobs {
         submit: jobs.prepare_jobs(context, session_id, submits).await?,
@@ -77,12 +77,6 @@ pub(super) async fn poll_waits(
     scope: Scope,
     request: PollWaitsRequest,
 ) -> Reply<PollWaitsResponse> {
-    Ok((
-        0,
-        scope
-            .node
-            .jobs
-            .poll_waits(&scope.context, request.waits)
-            .await?,
-    ))
+    let jobs = &scope.node.jobs;
+    Ok((0, jobs.poll_waits(&scope.context, request).await?))
 }

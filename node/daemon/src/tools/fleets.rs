@@ -46,6 +46,8 @@ impl Fleets {
         let path = catalog.replica.settings.node.data_dir.join("fleets.pb");
         let bytes = std::fs::read(&path).unwrap_or_default();
         let saved = CapacityResponse::decode(&*bytes).unwrap_or_default().pools;
+        let names = saved.iter().map(|fleet| &*fleet.name);
+        catalog.fleet_codes.add_unknown_fleets(names);
         Arc::new(Self {
             catalog,
             path,

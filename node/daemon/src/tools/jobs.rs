@@ -100,6 +100,7 @@ impl Catalog {
             serial_by_tool_and_pool.insert(key, serial);
             resolved.push(ResolvedSubmit {
                 keywords: self.compare_keywords(&submit),
+                has_earlier_workers: self.has_earlier_workers(&submit.tool, &submit.pool),
                 submit,
                 serial: if has_session { serial } else { Serial::No },
             });
@@ -194,8 +195,9 @@ impl Catalog {
 
     /// Tells whether any eligible pool has a job's tool as a workflow.
     pub(crate) fn workflow_test(&self) -> impl Fn(&snakepit_machine::JobRow) -> bool + Sync {
-        |job| {
-            let mut flags = self.read_providers(&job.tool, &job.pool, crate::runner::is_workflow);
+        let is_workflow = |tool: Provider<'_>| tool.mark("snakepit.workflow") == Some("true");
+        move |job| {
+            let mut flags = self.read_providers(&job.tool, &job.pool, is_workflow);
             flags.any(|is_workflow| is_workflow)
         }
     }

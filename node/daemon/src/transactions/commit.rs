@@ -95,7 +95,9 @@ impl Transactions {
         if !submits.is_empty() {
             let (jobs, session_id) = (&self.jobs, &body.commit.session_id);
             jobs.reject_self_submit(&context, session_id, &submits, true)?;
-            let resolved = Box::pin(self.catalog.resolve_serial_flags(submits, true)).await?;
+            let sender = &context.origin.worker;
+            let resolved =
+                Box::pin(self.catalog.resolve_serial_flags(submits, true, sender)).await?;
             body.submit = Box::pin(jobs.prepare_jobs(&context, session_id, resolved)).await?;
         }
         Ok((context, body))

@@ -11,7 +11,8 @@ use super::values::{Decoder, Values, add_field, displayed_value, exported_value,
 
 /// Messages that have got more fields since their first release, and the number of the first such field. These fields appear
 /// only if the bytes have them, so that old events keep the JSON that signed exports have.
-const ADDED_FIELDS: [(&str, u32); 9] = [
+const ADDED_FIELDS: [(&str, u32); 11] = [
+    ("UserPut", 5),
     ("ClusterRestored", 4),
     ("ListChanged", 11),
     ("CallEnded", 18),
@@ -19,6 +20,7 @@ const ADDED_FIELDS: [(&str, u32); 9] = [
     ("JobSubmitted", 16),
     ("JobStarted", 12),
     ("JobPostponed", 11),
+    ("JobStepStored", 6),
     ("JobEntryRecorded", 17),
     ("OutageEnded", 1),
 ];

@@ -319,7 +319,7 @@ impl Life {
             }),
             4..6 => Body::ExpireProgram(ExpireProgram { program_id }),
             6 => Body::EndOutage(EndOutage {
-                time_ms: self.now_ms,
+                time_ms: self.now_ms + 1,
             }),
             7 => {
                 let count = state.rows().head().unwrap().subjects;

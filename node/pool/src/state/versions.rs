@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::peer::{CodeVersion, PoolCapacity};
+use snakepit_proto::versions::is_before;
 use snakepit_proto::worker as worker_proto;
 
 use crate::call::CallResult;
@@ -51,6 +52,13 @@ impl State {
                 tools: self.job_tools(version, now),
             })
         })
+    }
+
+    /// See [`PoolView::has_earlier_workers`](crate::PoolView::has_earlier_workers).
+    pub(crate) fn has_earlier_workers(&self) -> bool {
+        // Other implementations have their own versions, and name no interpreter.
+        let mut hellos = self.workers.iter().map(|worker| &worker.hello);
+        hellos.any(|it| !it.python_version.is_empty() && is_before(&it.sdk_version, "0.11.0"))
     }
 
     /// Whether a version never gets jobs from this node.

@@ -239,6 +239,7 @@ pub(super) fn log() -> Vec<(String, Event)> {
     add_removal(&mut log);
     add_downtime(&mut log);
     add_token_lifetime(&mut log);
+    add_job_marks(&mut log);
     log.events
 }
 
@@ -464,6 +465,23 @@ fn add_user_events(log: &mut Log) {
     log.add("", "", put, Some(answer));
     let removed = Payload::UserRemoved(stored::UserRemoved { name: name() });
     log.add("", "", removed, Some(Answer::Done { existed: true }));
+}
+
+/// The latest events about attempts, steps and entries again, with the fields of version 18.
+fn add_job_marks(log: &mut Log) {
+    for kind in ["JobStarted", "JobStepStored", "JobEntryRecorded"] {
+        let mut payloads = log.events.iter().map(|(_, event)| &event.payload);
+        let mut payload = payloads.rfind(|it| it.name() == kind).unwrap().clone();
+        match &mut payload {
+            Payload::JobStarted(body) => body.safe_defaults = true,
+            Payload::JobStepStored(body) => {
+                (body.variable, body.by, body.event) = ("paid".into(), "staff-*".into(), 4);
+            }
+            Payload::JobEntryRecorded(body) => body.consumes_signal = true,
+            _ => unreachable!(),
+        }
+        log.add("u", "marked", payload, None);
+    }
 }
 
 fn add_token_lifetime(log: &mut Log) {

@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, KeysView
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from snakepit._client._ops import commits, variables
 from snakepit._client._ops.programs import Program
@@ -41,6 +41,13 @@ def _emit(scope: Scope, name: str, value: object) -> None:
         raise
 
 
+def _missing(session: object, name: str) -> Any:
+    message = f"{type(session).__name__!r} object has no attribute {name!r}"
+    if name == "close":
+        message += "; a session needs no closing: remove the call, or use delete_session() to delete its data"
+    raise AttributeError(message, name=name, obj=session)
+
+
 @short_traces
 class SessionBase(Views):
     """The operators of `Session`, and its transactions of functions."""
@@ -55,6 +62,9 @@ class SessionBase(Views):
     info: Callable[..., SessionInfo]
     names: Callable[..., list[str]]
     put: Callable[..., int]
+
+    if not TYPE_CHECKING:
+        __getattr__ = _missing
 
     def transact(
         self, function: Callable[Concatenate[Transaction, P], R], /, *arguments: P.args, **named: P.kwargs
@@ -129,6 +139,9 @@ class AsyncSessionBase(AsyncViews):
     _scope: Scope
     _sender: AsyncSender
     names: Callable[..., Awaitable[list[str]]]
+
+    if not TYPE_CHECKING:
+        __getattr__ = _missing
 
     async def transact(
         self,

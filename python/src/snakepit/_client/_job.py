@@ -134,7 +134,9 @@ class Job(Generic[T_co]):
         """
         self._checked_sender().send(jobs.answer(self._address, question_id, value))
 
-    def retry(self, *, from_step: str | int | None = None, skip_risky: bool = False) -> Self:
+    def retry(
+        self, *, from_step: str | int | None = None, force: bool = False, skip_risky: bool | None = None
+    ) -> Self:
         """Resubmit a failed or cancelled job under the same name. A workflow resumes at its failure.
 
         A blocked workflow gets another attempt, and a waiting one skips the backoff of its steps. Raises
@@ -145,10 +147,14 @@ class Job(Generic[T_co]):
         succeeded. This needs the role `admin`, and raises NotFound if the job has no such step.
 
         A retry is risky if it could repeat an effect, leave a child open or restart a wait, if the job's
-        parent has moved on, or if later work has superseded it. That logs a warning, or with `skip_risky`
-        raises Refused and changes nothing.
+        parent has moved on, or if later work has superseded it. Without `force`, that raises Refused and
+        changes nothing. `skip_risky=False` also means `force`. A workflow's own retries aren't checked.
+
+        The children whose failure a workflow would only replay are retried too. If one of them is risky,
+        the whole retry is refused, even with `force`.
         """
-        self._checked_sender().run(Retry(jobs.step_text(from_step), skip_risky).run(self._address))
+        retry = Retry(jobs.step_text(from_step), skip_risky, force)
+        self._checked_sender().run(retry.run(self._address))
         return self
 
     def _checked_sender(self) -> Sender:

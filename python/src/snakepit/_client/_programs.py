@@ -49,7 +49,7 @@ class Programs(ProgramsBase):
     ) -> int:
         """Create or replace a program. Returns its version.
 
-        `ttl_s` applies only to cluster-wide programs, and 0 means one hour. Pass `expected_version` for a
+        `ttl_s` applies only to cluster-wide programs, and 0 means no expiry. Pass `expected_version` for a
         compare-and-set, which raises Conflict if the current version differs.
         """
         return self._sender.send(

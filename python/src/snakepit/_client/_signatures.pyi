@@ -54,8 +54,9 @@ class ClientCall(Method):
 
         Use `options` to set the timeout, pool, idempotency and more. If you omit `options`, you can pass them
         as keywords instead: ``call("train", pool="gpu", x=1)``. If the tool has a parameter with the same
-        name as such an option, it receives the value too. Use `call_with` to keep options and arguments
-        separate, or to pass an argument named `session` or `options`.
+        name as such an option, the call raises Invalid: pass `options`, so that every keyword is an argument.
+        Only `idempotency_key` and `request_id` can be both. Use `call_with` to pass an argument named
+        `session` or `options`.
 
         For a typed call, pass the function instead of its name: ``call(step, session, rate=0.2)``. Arguments
         can then be positional, and type checkers verify them. The result is converted to the tool's return
@@ -232,8 +233,8 @@ class ClientStream(Method):
         raised. If a node fails and the pool's `journal` setting is `full`, the stream either resumes without
         gaps or duplicates, or raises an error that explains why it can't.
 
-        A tool with `serial`, `rate` or `running_max` runs as a job, as in `Job.stream`. Only this accepts
-        an `idempotency_key`.
+        A durable tool runs as a job, as in `Job.stream`, and continues if you close the iterator. Only such a
+        stream accepts an `idempotency_key`.
 
         Options and arguments work as in `call`; see also `stream_with`. If you pass the function instead of
         its name, values are converted to the type it yields.
@@ -316,8 +317,8 @@ class ClientSubmit(Method):
 
         If you omit `options`, you can pass any option except `principal` as a keyword:
         ``submit("train", delay_s=60, x=1)``. If the tool has a parameter with the same name as such an
-        option, it receives the value too. Use `submit_with` to keep options and arguments separate, or to
-        pass an argument named `session` or `options`.
+        option, the submit raises Invalid: pass `options`, so that every keyword is an argument. Only
+        `job_name` can be both. Use `submit_with` to pass an argument named `session` or `options`.
 
         Raises NotFound if the tool doesn't exist, and Invalid for unknown or missing arguments. Both checks
         are skipped if you specify `pool`.
@@ -678,8 +679,9 @@ class AsyncClientCall(Method):
 
         Use `options` to set the timeout, pool, idempotency and more. If you omit `options`, you can pass them
         as keywords instead: ``call("train", pool="gpu", x=1)``. If the tool has a parameter with the same
-        name as such an option, it receives the value too. Use `call_with` to keep options and arguments
-        separate, or to pass an argument named `session` or `options`.
+        name as such an option, the call raises Invalid: pass `options`, so that every keyword is an argument.
+        Only `idempotency_key` and `request_id` can be both. Use `call_with` to pass an argument named
+        `session` or `options`.
 
         For a typed call, pass the function instead of its name: ``call(step, session, rate=0.2)``. Arguments
         can then be positional, and type checkers verify them. The result is converted to the tool's return
@@ -866,8 +868,8 @@ class AsyncClientStream(Method):
         raised. If a node fails and the pool's `journal` setting is `full`, the stream either resumes without
         gaps or duplicates, or raises an error that explains why it can't.
 
-        A tool with `serial`, `rate` or `running_max` runs as a job, as in `Job.stream`. Only this accepts
-        an `idempotency_key`.
+        A durable tool runs as a job, as in `Job.stream`, and continues if you close the iterator. Only such a
+        stream accepts an `idempotency_key`.
 
         Options and arguments work as in `call`; see also `stream_with`. If you pass the function instead of
         its name, values are converted to the type it yields.
@@ -950,8 +952,8 @@ class AsyncClientSubmit(Method):
 
         If you omit `options`, you can pass any option except `principal` as a keyword:
         ``submit("train", delay_s=60, x=1)``. If the tool has a parameter with the same name as such an
-        option, it receives the value too. Use `submit_with` to keep options and arguments separate, or to
-        pass an argument named `session` or `options`.
+        option, the submit raises Invalid: pass `options`, so that every keyword is an argument. Only
+        `job_name` can be both. Use `submit_with` to pass an argument named `session` or `options`.
 
         Raises NotFound if the tool doesn't exist, and Invalid for unknown or missing arguments. Both checks
         are skipped if you specify `pool`.

@@ -31,13 +31,10 @@ _PLAIN: Final[dict[str, tuple[type, str]]] = {
 
 
 def convert_for(variable: Variable, value: Value) -> Value:
-    """Convert a value to the variable's type. If the type is free, any other value changes it."""
-    try:
-        return convert(variable.type, *value, json.loads(variable.constraints_json or "{}") or {})
-    except Invalid:
-        if variable.free_type:
-            return value
-        raise
+    """Convert a value to the variable's type. A variable of type `any` takes it unchanged."""
+    if variable.free_type:
+        return value
+    return convert(variable.type, *value, json.loads(variable.constraints_json or "{}") or {})
 
 
 def convert(kind: str, value: Encoded, payload: bytes, constraints: Mapping[str, Any]) -> Value:

@@ -51,6 +51,11 @@ class DurableMetadata(ToolMetadata):
     # The number of runs, and their window in milliseconds.
     rate: tuple[int, int] = (0, 0)
 
+    @property
+    def is_limited(self) -> bool:
+        """Whether the tool is serial, or has a rate or a concurrency limit."""
+        return self.serial or self.rate[0] > 0 or self.running_max > 0
+
 
 @dataclass(frozen=True, slots=True)
 class StreamMetadata(DurableMetadata):

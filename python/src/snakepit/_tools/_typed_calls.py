@@ -15,6 +15,7 @@ from snakepit._tools import _ambiguity, _origins, _results, _typed_arguments
 from snakepit._tools._callables import BOUND, is_decorated, is_stream, name_of
 from snakepit._tools._conversion import Reader
 from snakepit._tools._direct_calls import unguarded
+from snakepit._tools._durable import DurableMetadata
 from snakepit._tools._readers import strict_reader
 from snakepit._tools._sameness import is_sent_as
 from snakepit._tools._tool import metadata_of, session_parameter
@@ -134,7 +135,9 @@ def convert_returned(function: Callable[..., Any], value: Any, *, of_job: bool =
     """Convert what the generator of a stream has returned, or raise WrongResult."""
     while isinstance(function, Bound):
         function = function.function
-    if of_job:
+    # Only in the stream of a limited tool can an item become the result.
+    marked = metadata_of(function)
+    if of_job and (not isinstance(marked, DurableMetadata) or marked.is_limited):
         return _convert(_name(function), functools.partial(_read_result_of_job, function), value)
     result = _results.awaited(Signature(function).result).plain
     if result.origin not in _results.STREAMS or len(result.args) < 3:

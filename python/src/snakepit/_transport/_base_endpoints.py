@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 import grpc
 
 from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ToolChunk
-from snakepit._running import current, workflow_body
+from snakepit._running import current, has_safe_defaults, workflow_body
 from snakepit._transport import _attempts, _methods, _status, _trace_context
 from snakepit._transport._absence import DefaultTargets
 from snakepit._transport._channels import LARGE_BYTES, MESSAGE_BYTES_MAX, Tls, token_header, wants_grpcio
@@ -96,6 +96,9 @@ class BaseEndpoints(ABC):
         """The headers of a request, with the current span, or else the trace of the running tool."""
         if (call := current.get()) is not None:
             call.check_subject(request)
+            # A node can't tell by itself which job has opened a client.
+            if self._is_of_client and not has_safe_defaults():
+                metadata = (*metadata, (_methods.DEFAULTS, "earlier"))
         headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
         trace = _trace_context.of_current_span()
         if not trace and self._is_of_client and call is not None:

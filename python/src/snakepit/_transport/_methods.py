@@ -21,6 +21,7 @@ A = TypeVar("A", bound=Message)
 
 REQUEST_ID: Final = "x-snakepit-request-id"
 REPEAT: Final = "x-snakepit-repeat"
+DEFAULTS: Final = "x-snakepit-defaults"
 PRINCIPAL: Final = "x-snakepit-principal"
 CALL_TOKEN: Final = "x-snakepit-call-token"  # noqa: S105
 CONSISTENCY: Final = "x-snakepit-consistency"

@@ -19,7 +19,7 @@ from snakepit._tools._callables import take_places
 from snakepit._tools._direct_calls import unguarded
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _trace_context
-from snakepit._values import _encoding, _table_types, _tool_errors
+from snakepit._values import _encoding, _nested_arrays, _table_types, _tool_errors
 from snakepit.errors import Exhausted, Invalid
 from snakepit.worker._calls import _failure_log, _outcome
 from snakepit.worker._calls._callbacks import Callbacks
@@ -239,6 +239,8 @@ class Runner:
         except (Invalid, Exhausted) as error:
             mark_final(error)
             raise
+        if invocation.array_types and result.success:
+            result.metadata[_nested_arrays.KEY] = invocation.array_types
         if (types := invocation.table_types) and result.success:
             if result.ByteSize() + len(types) <= self._bytes_max - _outcome.FRAME_BYTES:
                 result.metadata[_table_types.KEY] = types

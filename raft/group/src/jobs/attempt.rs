@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use snakepit_machine::{
-    Body, JobRules, RejectionKind, StartJob, StartPacedJob, StopOutcome, attempt_id,
+    Body, JobRules, RejectionKind, StartJob, StartPacedJob, StartSafeRun, StopOutcome, attempt_id,
 };
 use snakepit_proto::peer::{DeclinedJob, FindJobsRequest};
 use tokio::sync::oneshot;
@@ -241,7 +241,7 @@ impl<W: Workers> Attempts<W> {
         hold: &Hold,
     ) -> Result<(), NotBegun> {
         planted!(RunBeforeClaim => if let Claim::Separate { next_ms } = claim {
-            let (group, claim) = (self.group.clone(), separate_claim(attempt, next_ms));
+            let (group, claim) = (self.group.clone(), separate_claim(&*self.workers, attempt, next_ms));
             runtime::spawn(async move { group.propose(claim).await });
             return Ok(());
         });
@@ -250,7 +250,8 @@ impl<W: Workers> Attempts<W> {
         let demand = applied.follow();
         attempt.index = match claim {
             Claim::Separate { next_ms } => {
-                self.claim(separate_claim(attempt, next_ms), hold).await?
+                let claim = separate_claim(&*self.workers, attempt, next_ms);
+                self.claim(claim, hold).await?
             }
             Claim::Eager(reply, _) => match self.closing.run_until_cancelled(reply).await {
                 Some(Ok(index)) => index.ok_or(NotBegun::NoAttempt)?,
@@ -433,9 +434,12 @@ pub(super) fn start_job(attempt: &Attempt, next_ms: u64) -> StartJob {
     }
 }
 
-fn separate_claim(attempt: &Attempt, next_ms: u64) -> Body {
+fn separate_claim(workers: &impl Workers, attempt: &Attempt, next_ms: u64) -> Body {
     let start = start_job(attempt, next_ms);
     match attempt.job.rate {
+        rate if !attempt.job.row.cron.is_empty() && workers.allows_safe_runs(&attempt.job) => {
+            Body::StartSafeRun(StartSafeRun { start, rate })
+        }
         Some(rate) => Body::StartPacedJob(StartPacedJob { start, rate }),
         None => Body::StartJob(start),
     }

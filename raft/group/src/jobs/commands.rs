@@ -30,12 +30,12 @@ pub(super) fn stop_job(job: &JobRow, call_id: &str, outcome: StopOutcome, reason
 pub(super) fn loss_reason(cause: &str, rules: &JobRules, earlier_losses: u32) -> String {
     if !rules.repeatable {
         format!(
-            "{cause}; hint: check what the job has done before you use snakepit job retry; with idempotent=True, it starts again by itself"
+            "{cause}; hint: check what the job has done before you use snakepit job retry --force; with idempotent=True, it starts again by itself"
         )
     } else if earlier_losses + 1 >= rules.losses_max() {
         let losses = earlier_losses + 1;
         format!(
-            "the job was lost {losses} times: {cause}; hint: see snakepit cluster status, and then use snakepit job retry --skip-risky"
+            "the job was lost {losses} times: {cause}; hint: see snakepit cluster status, and then use snakepit job retry"
         )
     } else {
         cause.to_owned()

@@ -20,9 +20,14 @@ pub trait Workers: Send + Sync + 'static {
     fn offers(&self) -> Vec<PoolOffer>;
 
     /// Identifies everything that [`Start::Unsuited`] depends on, apart from the job: this version, and the others that have the
-    /// tool. It is 0 if there are no others.
+    /// tool. The default suits workers that never find a job unsuited.
     fn view(&self, _version: u64, _tool: &str) -> u64 {
         0
+    }
+
+    /// Whether the cluster and all workers of a cron job know the rules of version 18, see [`snakepit_machine::StartSafeRun`].
+    fn allows_safe_runs(&self, _job: &ReadyJob) -> bool {
+        false
     }
 
     /// Wait until a version of a pool can take more jobs. The runner also asks again several times a second.

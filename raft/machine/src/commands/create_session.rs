@@ -53,7 +53,7 @@ impl CommandBody for CreateSession {
             }));
             sessions = sessions.saturating_sub(1);
         }
-        check_sessions(rows, sessions, limits)?;
+        check_sessions(sessions, limits)?;
         Seal::of_subject(rows, &self.subject)?;
         events.push(Payload::SessionCreated(stored::SessionCreated {
             metadata: self.metadata.clone(),

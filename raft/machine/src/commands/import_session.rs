@@ -83,7 +83,7 @@ impl CommandBody for ImportSession {
             });
             sessions = sessions.saturating_sub(1);
         }
-        check_sessions(rows, sessions, limits)?;
+        check_sessions(sessions, limits)?;
         events.push(Payload::SessionCreated(stored::SessionCreated {
             metadata: self.metadata.clone(),
             ttl_ms: self.ttl_ms,

@@ -65,7 +65,10 @@ pub use commit::{
 };
 pub(crate) use imported::Imported;
 pub use imported::{ImportedProgram, ImportedVariable};
-pub use jobs::{EndAttempt, Replace, StopOutcome, StoppedJob, SubmitJob, Suspension};
+pub use jobs::{
+    AwaitedChild, CHILDREN_STOPPED_MAX, EndAttempt, Replace, StopOutcome, StoppedJob, SubmitJob,
+    Suspension,
+};
 pub(crate) use jobs::{check_fence, check_wakes};
 pub use set_variables::SetVariable;
 
@@ -191,6 +194,8 @@ macro_rules! commands {
     (@session_id start $body:ident) => { &$body.start.session_id };
     (@session_id end $body:ident) => { &$body.end.commit.session_id };
     (@session_id changes $body:ident) => { &$body.changes.commit.session_id };
+    (@session_id step $body:ident) => { &$body.step.session_id };
+    (@session_id cancel $body:ident) => { &$body.cancel.session_id };
     (@session_id cluster $body:ident) => {{ let _ = $body; "" }};
 }
 
@@ -277,6 +282,9 @@ commands! {
         session jobs::UnblockJob,
         start jobs::StartNewJob,
         session jobs::CutJournal,
+        step jobs::PutSignalStep,
+        cancel jobs::CancelWithChildren,
+        start jobs::StartSafeRun,
     }
 }
 

@@ -141,6 +141,7 @@ impl Size<'_> {
             | Body::StartJob(_)
             | Body::StartPacedJob(_)
             | Body::StartNewJob(_)
+            | Body::StartSafeRun(_)
             | Body::WakeJob(_)
             | Body::ReleaseJob(_)
             | Body::PauseJobs(_) => self,

@@ -20,7 +20,8 @@ mod worker;
 
 pub use job::{ENDED_JOBS_KEPT_MAX, ENDED_JOBS_KEPT_MS};
 pub use requests::ended_session;
-pub use requests::{REQUESTS_KEPT_MAX, REQUESTS_KEPT_MIN, REQUESTS_KEPT_MS};
+pub(crate) use requests::may_end_short_epoch;
+pub use requests::{REQUESTS_KEPT_MAX, REQUESTS_KEPT_MIN, REQUESTS_KEPT_MS, SHORT_EPOCH_MS};
 
 use std::sync::Arc;
 
@@ -46,7 +47,7 @@ fn apply(mut fold: Fold<'_>) -> Result<(), RowsError> {
     let event = fold.event;
     match &event.payload {
         Payload::SessionCreated(body) => session::created(&mut fold, body)?,
-        Payload::SessionTouched(_) => fold.record_use()?,
+        Payload::SessionTouched(_) => session::touched(&mut fold)?,
         Payload::SessionDeleted(_) | Payload::SessionExpired(_) => session::ended(&mut fold)?,
         Payload::SessionTtlSet(body) => session::ttl_set(&mut fold, body.ttl_ms)?,
         Payload::SessionExtended(body) => session::extended(&mut fold, body.deadline_ms)?,
@@ -105,7 +106,7 @@ fn apply(mut fold: Fold<'_>) -> Result<(), RowsError> {
         Payload::NodePut(body) => node::put(&mut fold, body)?,
         Payload::NodeRemoved(body) => node::removed(&mut fold, body.node)?,
         Payload::BackupMade(body) => log::backed_up(&mut fold, body.position)?,
-        Payload::OutageEnded(body) => outage::ended(&mut fold, body.grace_max_ms)?,
+        Payload::OutageEnded(body) => outage::ended(&mut fold, body)?,
         Payload::UserPut(body) => user::put(&mut fold, body)?,
         Payload::UserRemoved(body) => user::removed(&mut fold, &body.name)?,
         Payload::ClusterRestored(body) => log::restored(&mut fold, body),

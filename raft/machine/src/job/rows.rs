@@ -90,6 +90,12 @@ impl JobRow {
         self.order == Self::STOPPED
     }
 
+    /// Whether its next attempt repeats one that has failed or was lost.
+    pub fn is_retry(&self) -> bool {
+        let was_lost = |ending: &JobEnding| ending.call_outcome == "lost" && self.attempts > 0;
+        self.failures > 0 || self.losses > 0 || self.ending.as_ref().is_some_and(was_lost)
+    }
+
     /// `NAME@SESSION`.
     pub fn id(&self) -> String {
         format!("{}@{}", self.name, self.session_id)

@@ -101,6 +101,10 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
     let Body::StartJob(claim) = start.clone() else {
         unreachable!()
     };
+    let safe_run = Body::StartSafeRun(snakepit_machine::StartSafeRun {
+        start: claim.clone(),
+        rate: snakepit_machine::Rate::new(600, 60_000),
+    });
     let paced = Body::StartPacedJob(snakepit_machine::StartPacedJob {
         start: claim,
         rate: snakepit_machine::Rate::new(600, 60_000).unwrap(),
@@ -149,6 +153,7 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         ("commit_jobs_end", commit_jobs(Vec::new(), Some(end))),
         ("start_job", start),
         ("start_paced_job", paced),
+        ("start_safe_run", safe_run),
         ("put_step", Body::PutStep(step)),
         ("put_signal_step", signal_step),
         ("cancel_with_children", cancel_with_children()),

@@ -142,6 +142,16 @@ pub(in crate::codec) fn rows() -> Vec<(&'static str, Row)> {
         ),
         ("outage_end", Row::OutageEnd(1_700_000_000_000)),
         ("outages", Row::Outages(outages())),
+        (
+            "downtimes",
+            Row::Downtimes(
+                outages(),
+                vec![Downtime {
+                    end_ms: 1_700_000_090_000,
+                    duration_ms: 60_000,
+                }],
+            ),
+        ),
         ("extension", Row::Extension(1_700_000_000_000)),
         (
             "segment",
@@ -164,6 +174,10 @@ pub(in crate::codec) fn rows() -> Vec<(&'static str, Row)> {
             }),
         ),
         ("users", Row::Users(users().into())),
+        (
+            "token_lifetimes",
+            Row::TokenLifetimes([("ann".into(), 86_400_000)].into()),
+        ),
         ("nodes", Row::Nodes(nodes().into())),
         ("releases", Row::Releases(releases().into())),
         ("release_part", Row::ReleasePart(vec![1, 255])),

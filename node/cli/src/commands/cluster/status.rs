@@ -297,8 +297,7 @@ fn pinned_bytes(status: &StatusResponse) -> Json {
 fn print_backup(context: &Context, nodes: &[NodeStatus]) -> Result {
     match statuses(nodes).max_by_key(|status| status.backup_ms) {
         Some(status) if status.backup_ms > 0 && !context.is_json() => {
-            let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
-            let age = human_ms(now_ms.saturating_sub(status.backup_ms));
+            let age = human_ms(snakepit_client::clock::now_ms().saturating_sub(status.backup_ms));
             let position = status.backup_position;
             line(&format!(
                 "the last backup is {age} old and ends with event {position}"

@@ -72,7 +72,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     }
     let layout = args.cluster.layout()?;
     let plan = RestorePlan {
-        at: args.at.map(|at| at.0),
+        at: args.at.map(MomentArg::moment),
         keys: args.keys,
         without_pools: args.pool.workers == Some(0),
         purpose: Purpose::Beside,

@@ -236,7 +236,7 @@ impl JobStreamer {
             return Ok(());
         }
         self.job.check_not_erased().await?;
-        if !self.job.may_see_items().await? {
+        if !self.job.may_see_items(batch.are_drafts).await? {
             self.skip_to(self.offset.next + batch.items.len() as u64)
                 .await;
             return Ok(());

@@ -38,7 +38,7 @@ const BUFFERED_CHUNKS_MAX: usize = 64;
 /// The response to a streaming call. Each protocol encodes it in its own way.
 pub(crate) enum CallStream {
     Chunks(ResponseStream<ToolChunk>),
-    /// The call became a job, and the request has `with_job`.
+    /// The call became a job, and the client can follow it.
     Job(ResponseStream<JobUpdate>),
 }
 
@@ -60,8 +60,13 @@ impl Router {
         let chunks = match self.plan(&mut call, mode, &context).await? {
             CallPlan::Job => {
                 let tool = call.tool().to_owned();
+                // An HTTP client that only knows direct streams would skip `gap` and `restart`, and take the `end` of a
+                // failed job for a success. A key shows that it expects a job.
+                let expects_chunks = context.reads_json
+                    && call.idempotency_key.is_empty()
+                    && self.catalog.is_limited(&tool, &call.pool) == Some(false);
                 let updates = Box::pin(self.stream_as_job(call, job_key, context)).await?;
-                if mode == CallMode::StreamOrJob {
+                if mode == CallMode::StreamOrJob && !expects_chunks {
                     return Ok(CallStream::Job(updates));
                 }
                 job_chunks::to_chunks(tool, updates)

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use snakepit_client::STRICT_ROLLOUT;
+use snakepit_client::{STRICT_ROLLOUT, is_forced};
 use snakepit_config::{Settings, parse_pool};
 use snakepit_machine::wording::join_hint;
 use snakepit_machine::{Principal, Release, RowsExt as _};
-use snakepit_pool::{PoolSettings, Pools, Standby, StartFailure};
+use snakepit_pool::{CodeSource, PoolKind, PoolSettings, Pools, Standby, StartFailure};
 use snakepit_proto::ROLLBACK_PREFIX;
 use snakepit_proto::cluster::JobCheck;
 use snakepit_release::{Cache, Digest, Installed, Runtime};
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::shared_check::{self, CheckStatus, refusal, strict_refusal};
-use super::{Preparation, RELEASE_VARIABLE, apply_release_to_settings, open_jobs};
+use super::{Preparation, RELEASE_VARIABLE, apply_release_to_settings};
 use crate::jobs::Jobs;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
@@ -140,8 +140,9 @@ impl Installer {
             }
             shared_check::run(&self.checker, backlog, release, &settings, baseline, check).await;
         }
+        let is_protected = !is_forced(&release.rollout);
         let refusal = check.locked().as_ref().and_then(refusal);
-        if let Some(reason) = refusal.filter(|_| settings.protect_jobs) {
+        if let Some(reason) = refusal.filter(|_| is_protected) {
             return Err(StartFailure {
                 reason,
                 log: String::new(),
@@ -149,9 +150,8 @@ impl Installer {
         }
         // If the release can't start at all, its own error says more than a refusal.
         let started = start.await?;
-        let is_strict = settings.protect_jobs && settings.protect_jobs_strict;
         let refusal = strict_refusal(check.locked().as_ref());
-        if let Some(reason) = refusal.filter(|_| is_strict) {
+        if let Some(reason) = refusal.filter(|_| is_protected) {
             let log = String::new();
             return Err(StartFailure { reason, log });
         }
@@ -209,44 +209,33 @@ impl Installer {
                 *ready += 1;
             }
         };
-        let (pool, env_warning) = (settings.name.clone(), settings.env_file_warning());
+        let env_warning = settings.env_file_warning();
         let schedules = settings.schedules.clone();
+        let source = CodeSource::of(&settings, PoolKind::Managed);
         let standby = self
             .pools
             .start_standby(settings, count_ready_worker)
             .await?;
-        let (replica, jobs, tools) = (&self.replica, &self.checker.jobs, standby.tools());
+        let tools = standby.tools();
         let reported = |key: &str| tools.iter().find_map(|it| it.metadata.get(key).cloned());
         let is_rollback = release.rollout.starts_with(ROLLBACK_PREFIX);
-        let problem = reported(DEPLOY_ERROR).or_else(|| find_unrunnable(&schedules, tools));
+        let overlaps = self.checker.catalog.new_overlaps(&source, tools);
+        let problem = reported(DEPLOY_ERROR)
+            .or_else(|| find_unrunnable(&schedules, tools))
+            .or_else(|| overlaps.refusal().filter(|_| !is_forced(&release.rollout)));
         if let Some(reason) = problem.filter(|_| !is_rollback) {
             let log = String::new();
             return Err(StartFailure { reason, log });
         }
-        let mut warnings = open_jobs::warnings(replica, jobs, &self.pools, &pool, tools).await;
-        warnings.extend(env_warning);
+        let mut warnings = Vec::from_iter(env_warning);
         warnings.extend_from_slice(&installed.warnings);
-        // Without --strict, the deploying client reports overlaps after the switch, for the whole cluster.
-        if release.rollout.ends_with(STRICT_ROLLOUT) {
-            warnings.extend(self.overlap_warnings(&pool, &standby));
-        } else {
+        warnings.extend(overlaps.warning());
+        if !release.rollout.ends_with(STRICT_ROLLOUT) {
             // A project may do these things on purpose, so they must not fail --strict.
             let lines = reported(DEPLOY_WARNING).unwrap_or_default();
             warnings.extend(lines.lines().map(str::to_owned));
         }
         Ok(Stage::Installed(installed, Some(standby), warnings))
-    }
-
-    /// A warning for each other pool that has one of a candidate's tools.
-    fn overlap_warnings(&self, pool: &str, standby: &Standby) -> Vec<String> {
-        let pools = self.pools.tool_names().into_iter();
-        let others = pools.filter(|(name, _)| name != pool);
-        let overlaps = others.filter_map(|(other, tools)| {
-            let (tools, mut candidate_tools) = (tools?, standby.tools().iter());
-            let tool = &candidate_tools.find(|it| tools.contains(&it.name))?.name;
-            Some(format!("the pool {other} also has the tool {tool}"))
-        });
-        overlaps.collect()
     }
 
     /// Installs the current release after a restart or a missed rollout, in the background. Retries until it succeeds.

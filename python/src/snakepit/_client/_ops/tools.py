@@ -21,7 +21,14 @@ from snakepit._tools._conversion import Reader
 from snakepit._tools._tool import F
 from snakepit._transport import _methods, _status
 from snakepit._transport._methods import A, Method, Q
-from snakepit._values import _argument_types, _chunks, _table_types, _tool_errors, _tool_values
+from snakepit._values import (
+    _argument_types,
+    _chunks,
+    _nested_arrays,
+    _table_types,
+    _tool_errors,
+    _tool_values,
+)
 from snakepit.errors import Invalid, SessionNotFoundError, SnakepitError, ToolError
 
 # Metadata of the last chunk of a stream if the tool raised an exception.
@@ -389,6 +396,7 @@ def value_of(response: pb.ExecuteToolResponse, typed_tool: str = "") -> Any:
         # A job exists even if it fails.
         raise error_of(response, is_only_attempt=response.attempts <= 1 and JOB_ID not in response.metadata)
     value = _tool_values.decode(response.result, response.binary_result or None)
+    value = _nested_arrays.restore(value, response.metadata)
     return (
         _table_types.attach(value, response.metadata, f"the result of {typed_tool}") if typed_tool else value
     )

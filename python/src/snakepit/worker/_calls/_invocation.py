@@ -52,6 +52,7 @@ class Invocation:
 
     __slots__ = (
         "_session",
+        "array_types",
         "call",
         "callbacks",
         "correlation_id",
@@ -118,6 +119,8 @@ class Invocation:
         self.stated_result: tuple[object, ...] = ()
         # The description of the tables in the value that was encoded last.
         self.table_types = ""
+        # The same for its nested arrays.
+        self.array_types = ""
         # The id of the thread that runs it; 0 before and after that.
         self.thread = 0
         # Its exception, until that is logged.

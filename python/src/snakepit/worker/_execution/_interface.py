@@ -20,12 +20,21 @@ from snakepit._tools import _arrays, _typed_arguments
 from snakepit._tools._conversion import Reader
 from snakepit._tools._pydantic_fields import FieldReader
 from snakepit._tools._results import Results
-from snakepit._values import _argument_types, _chunks, _encoding, _models, _table_types, _tool_values
+from snakepit._values import (
+    _argument_types,
+    _chunks,
+    _encoding,
+    _models,
+    _nested_arrays,
+    _table_types,
+    _tool_values,
+)
 from snakepit._values._forms import MisfitError
 from snakepit.errors import Invalid
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._host import Host
 from snakepit.worker._host._entries import Entry
+from snakepit.worker._jobs._items import mirrors_direct_stream
 
 GROUP: Final = "snakepit.interface"
 
@@ -83,23 +92,25 @@ class Interface:
         if results is None:
             return self.encode
 
+        is_mirror = mirrors_direct_stream(invocation)
+        is_stream = call.stream or is_mirror
+
         def encode(value: Any) -> tuple[WireAny, bytes | None]:
-            if call.stream and results.hides_returned:
+            if is_stream and results.hides_returned and not item:
                 value = None
             # A stream need not return anything.
-            if value is not None or item or not (call.stream or results.is_stream):
+            if value is not None or item or not (is_stream or results.is_stream):
                 value = results.apply(value, item=item)
-            encoded = _tool_values.encode_result(value, arrays=results.typed and call.nested_arrays)
+            if is_mirror:
+                encoded = _encode_as_in_stream(invocation, results, value, item=item)
+            else:
+                encoded = _tool_values.encode_result(value, arrays=results.typed and call.nested_arrays)
             if results.has_tables:
                 decode = functools.partial(_tool_values.decode, *encoded)
-                # The last item of a job can become its result.
                 invocation.table_types = _describe_tables(call, results, value, decode)
-                if item:
-                    # The messages for a job's items have no metadata.
-                    _arrays.check_tables(value, decode, f"an item of the job {call.tool}")
             return encoded
 
-        chosen = self.encode if results.is_idle and not results.has_tables else encode
+        chosen = self.encode if results.is_idle and not results.has_tables and not is_mirror else encode
         return functools.partial(_models.with_text, chosen) if _wants_text(call, results) else chosen
 
     def chunk(self, invocation: Invocation, yielded: Any) -> tuple[bytes, bool, dict[str, str]]:
@@ -158,6 +169,26 @@ def convert(arguments: dict[str, Any], readers: Mapping[str, Reader]) -> dict[st
             is_refusal = isinstance(cause, (ValueError, TypeError))
             raise error.as_invalid(f"argument {name}") from None if is_refusal else cause
     return arguments
+
+
+def _encode_as_in_stream(
+    invocation: Invocation, results: Results, value: Any, *, item: bool
+) -> tuple[WireAny, bytes | None]:
+    """Encode a value of a job so that its arrays arrive as they do in a direct stream."""
+    if not results.typed:
+        is_list = item and _tool_values.raw_array(value) is not None
+        return _tool_values.encode_result(_encoding.simplified(value) if is_list else value)
+    objects: list[object] = []
+    encoded = _tool_values.encode_result(value, hook=objects.append)
+    types = _nested_arrays.describe(value) if objects else ""
+    if len(types) > (_nested_arrays.ITEM_BYTES_MAX if item else _nested_arrays.RESULT_BYTES_MAX):
+        part = "an item" if item else "its result"
+        raise Invalid(
+            f"the tool {invocation.call.tool} did run, but {part} has too many arrays for a job",
+            hint="stack them into one array, or yield them in several items",
+        )
+    invocation.array_types = types
+    return encoded
 
 
 def _describe_tables(call: Call, results: Results, value: Any, decode: Callable[[], Any]) -> str:

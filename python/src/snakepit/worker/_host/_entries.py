@@ -63,8 +63,9 @@ class Entry:
     dispatches: bool = False
     # Gets None as its session if the caller gives none.
     accepts_no_session: bool = False
-    # Runs only in jobs, but also as a stream unless it is serial.
+    # Runs only in jobs. Nodes of 0.10.0 also stream it directly, unless it is limited.
     is_durable: bool = False
+    is_limited: bool = False
     is_serial: bool = False
     has_rate: bool = False
     # A workflow always runs on a thread, so it counts as sync even if its function is async.
@@ -233,6 +234,7 @@ def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
         places=places_of(function),
         accepts_no_session=accepts_no_session(function),
         is_durable=isinstance(metadata, DurableMetadata),
+        is_limited=isinstance(metadata, DurableMetadata) and metadata.is_limited,
         is_serial=isinstance(metadata, DurableMetadata) and metadata.serial,
         has_rate=isinstance(metadata, DurableMetadata) and metadata.rate[0] > 0,
         idle_timeout_s=metadata.idle_timeout_ms / 1000 if isinstance(metadata, StreamMetadata) else None,

@@ -44,10 +44,7 @@ def require_job(invocation: Invocation) -> None:
             hint="submit it",
         )
     if call.stream and not invocation.entry.is_serial:
-        warn_once(
-            f"the stream of the durable tool {call.tool} is no job, so it has no retries or stored steps, "
-            "and ends with its caller; hint: submit the tool and read job.stream(), or make it serial"
-        )
+        # Nodes of 0.10.0 send such streams directly, and so do others for a job without safe defaults.
         return
     if call.stream:
         raise Refused(f"the serial tool {call.tool} cannot be a stream", hint="call or submit it")

@@ -13,7 +13,7 @@ from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._running import StopRequest
 from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import read_until
-from snakepit._values import _chunks, _encoding
+from snakepit._values import _chunks, _encoding, _item_types, _nested_arrays, _table_types
 from snakepit.errors import Invalid
 from snakepit.worker._calls import _failure_log
 from snakepit.worker._calls._invocation import Invocation
@@ -46,6 +46,14 @@ def is_streamed(invocation: Invocation) -> bool:
     """Whether the caller wants items. Any iterator can provide them, and another value is one item."""
     call = invocation.call
     return call.stream or (invocation.entry.supports_streaming and STREAMED in call.metadata)
+
+
+def mirrors_direct_stream(invocation: Invocation) -> bool:
+    """Whether a job's items and result must be those of a direct stream of the same function.
+
+    A limited tool has no direct streams, so its values are those of any job.
+    """
+    return STREAMED in invocation.call.metadata and not invocation.entry.is_limited
 
 
 def is_other_iterator(value: object) -> bool:
@@ -89,7 +97,8 @@ def iterator_error(value: object) -> Invalid:
 class Items:
     """Runs the generator of a job to its end. Its result is what it returns or sets, or else its last item.
 
-    If an atomic generator yields only strings, their concatenation takes the place of the last one.
+    If an atomic generator yields only strings, their concatenation takes the place of the last one. If the
+    job mirrors a direct stream, no item becomes its result.
     """
 
     def __init__(
@@ -157,7 +166,7 @@ class Items:
         silence.reschedule(0)
 
     def _result(self) -> Encoded | None:
-        if self._invocation.stated_result:
+        if self._invocation.stated_result or mirrors_direct_stream(self._invocation):
             return None
         results = self._invocation.entry.results
         types = () if results is None else results.item.choices
@@ -205,8 +214,12 @@ class Items:
             self._texts = None
         invocation.item_count += 1
         self._last = invocation.sequence, invocation.item_count, type_url, value, payload
-        size = len(value) + len(payload) if payload else len(value)
-        self._is_congested = self._outbox.send_item(self._last, size)
+        sent, size = self._last, len(value) + len(payload) if payload else len(value)
+        if not is_token and (invocation.table_types or invocation.array_types):
+            types = {_table_types.KEY: invocation.table_types, _nested_arrays.KEY: invocation.array_types}
+            type_url = _item_types.with_metadata(type_url, {key: text for key, text in types.items() if text})
+            sent, size = (*sent[:2], type_url, value, payload), size + len(type_url)
+        self._is_congested = self._outbox.send_item(sent, size)
 
 
 def add_item_count(result: Result, invocation: Invocation) -> None:

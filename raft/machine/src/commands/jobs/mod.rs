@@ -14,6 +14,7 @@ mod release;
 mod start;
 mod start_new;
 mod start_paced;
+mod start_safe_run;
 mod stop;
 mod submit;
 mod suspend;
@@ -32,6 +33,7 @@ pub use self::release::ReleaseJob;
 pub use self::start::StartJob;
 pub use self::start_new::StartNewJob;
 pub use self::start_paced::StartPacedJob;
+pub use self::start_safe_run::StartSafeRun;
 pub use self::stop::{StopJobs, StopOutcome, StoppedJob};
 pub use self::submit::{Replace, SubmitJob};
 pub use self::suspend::{SuspendWorkflow, Suspension};
@@ -67,6 +69,7 @@ pub(crate) fn check_fence(
             | Body::RecordCalls(_)
             | Body::StartJob(_)
             | Body::StartPacedJob(_)
+            | Body::StartSafeRun(_)
     );
     if is_exempt
         || !context.version.has_jobs()

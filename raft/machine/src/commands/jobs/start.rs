@@ -100,10 +100,7 @@ impl CommandBody for StartJob {
                 next_ms: self.next_of(&job)?,
                 waited_ms: context.time_ms.saturating_sub(job.changed_ms),
                 paced_until_us: 0,
-                safe_defaults: context.version.marks_jobs()
-                    && !job.cron.is_empty()
-                    && job.attempts == 0
-                    && !rows.has_safe_runs(&job)?,
+                safe_defaults: false,
             })],
         })
     }

@@ -12,9 +12,9 @@ use crate::commands::commit::Draft;
 use crate::commands::{Context, DecideError, Work};
 use crate::job_lookup::Waiters;
 use crate::{
-    DIGEST_BYTES, EVENT_BYTES, FIRST_SUBMIT, JOB_DEPENDENTS_MAX, JOBS_AWAITED_MAX, JobOptions,
-    JobRow, JobRows as _, JobState, Limits, Payload, Reason, Rejection, Rows, check_job_name,
-    stored, submit_digest,
+    DIGEST_BYTES, EARLIER_WORKERS, EVENT_BYTES, FIRST_SUBMIT, JOB_DEPENDENTS_MAX, JOBS_AWAITED_MAX,
+    JobOptions, JobRow, JobRows as _, JobState, Limits, Payload, Reason, Rejection, Rows,
+    check_job_name, stored, submit_digest,
 };
 
 /// A new job in [`CommitJobs`](crate::CommitJobs). It acts for the principal of the command. The rejections are:
@@ -131,7 +131,9 @@ impl SubmitJob {
         let when_ended = self.check_awaited(draft, session_id, is_retry, work)?;
         let submitted = draft.context().position;
         let mut metadata = self.metadata.clone();
-        if context.version.marks_jobs() && !is_retry {
+        // A cron job gets its mark from `StartSafeRun`.
+        let is_safe = self.cron.is_empty() && !metadata.contains_key(EARLIER_WORKERS);
+        if context.version.marks_jobs() && !is_retry && is_safe {
             metadata.insert(FIRST_SUBMIT.into(), String::new());
         }
         draft.push_other(Payload::JobSubmitted(stored::JobSubmitted {

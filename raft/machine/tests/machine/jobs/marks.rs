@@ -1,8 +1,9 @@
 //! Which jobs follow the rules of version 18, and what those rules record.
 
 use snakepit_machine::{
-    AwaitedChild, Body, CancelWithChildren, EarlierSignals, JobRows as _, PutSignalStep, PutStep,
-    Replace, RowKey, StopOutcome, StoppedJob, first_submit, retry_mark, stored,
+    AwaitedChild, Body, CancelWithChildren, EARLIER_WORKERS, EarlierSignals, JobRows as _,
+    JobRules, Payload, PutSignalStep, PutStep, Replace, RowKey, StartSafeRun, StopOutcome,
+    StoppedJob, first_submit, retry_mark, stored,
 };
 
 use super::*;
@@ -27,10 +28,16 @@ fn submit_event(machine: &mut Machine, job: SubmitJob) -> stored::JobSubmitted {
 
 #[test]
 fn a_retry_keeps_the_rules_and_the_position_of_the_first_submit() {
-    for (version, expected) in [(17, None), (18, Some(2))] {
+    for (version, key, expected) in [
+        (17, "k", None),
+        (18, "k", Some(2)),
+        (18, EARLIER_WORKERS, None),
+    ] {
         let mut machine = Machine::with_session("s");
         machine.version = Some(version);
-        let mut event = submit_event(&mut machine, job("a"));
+        let mut first = job("a");
+        first.metadata.insert(key.into(), String::new());
+        let mut event = submit_event(&mut machine, first);
         machine.version = None;
         for _ in 0..3 {
             let first = first_submit(&machine.rows, &machine.job("a"), &event);
@@ -48,28 +55,30 @@ fn a_retry_keeps_the_rules_and_the_position_of_the_first_submit() {
 }
 
 #[test]
-fn an_old_cron_job_changes_its_rules_between_two_runs() {
+fn a_cron_job_changes_its_rules_between_two_runs() {
     let mut machine = Machine::with_session("s");
-    machine.version = Some(17);
     let event = submit_event(&mut machine, nightly(1, T0));
     let rules = JobRules {
         retries: 1,
         ..REPEATABLE
     };
-    let attempt = |machine: &mut Machine, time_ms, outcome| {
-        let mut claim = machine.claim("a", rules);
-        claim.next_ms = time_ms + 10;
-        machine.accept(time_ms, Body::StartJob(claim));
+    let attempt = |machine: &mut Machine, time_ms, is_safe, outcome| {
+        let mut start = machine.claim("a", rules);
+        start.next_ms = time_ms + 10;
+        let claim = match is_safe {
+            true => Body::StartSafeRun(StartSafeRun { start, rate: None }),
+            false => Body::StartJob(start),
+        };
+        machine.accept(time_ms, claim);
         let first = first_submit(&machine.rows, &machine.job("a"), &event);
         machine.end(time_ms, "a", outcome, Some(0));
         first.unwrap().is_some()
     };
-    assert!(!attempt(&mut machine, T0, "raised"));
-    machine.version = None;
-    assert!(!attempt(&mut machine, T0, "ok"));
+    assert!(!attempt(&mut machine, T0, false, "raised"));
+    assert!(!attempt(&mut machine, T0, true, "ok"));
     machine.accept(T0 + 10, wake("a"));
-    assert!(attempt(&mut machine, T0 + 10, "raised"));
-    assert!(attempt(&mut machine, T0 + 10, "ok"));
+    assert!(attempt(&mut machine, T0 + 10, true, "raised"));
+    assert!(attempt(&mut machine, T0 + 10, false, "ok"));
     machine.accept(T0 + 10, cancel("a"));
     assert!(!machine.rows.has_safe_runs(&machine.job("a")).unwrap());
 }

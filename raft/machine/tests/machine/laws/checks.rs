@@ -142,7 +142,7 @@ pub(super) fn check_rows(rows: &MemoryRows) {
     for (key, row) in rows.iter() {
         match (key, row) {
             (RowKey::Head, Row::Head(_))
-            | (RowKey::OutageEnd, Row::OutageEnd(_) | Row::Outages(_)) => {}
+            | (RowKey::OutageEnd, Row::OutageEnd(_) | Row::Outages(_) | Row::Downtimes(..)) => {}
             (RowKey::SessionExtension(id), Row::Extension(_)) => {
                 assert!(rows.session(id).unwrap().is_some() && !rows.has_open_jobs(id).unwrap());
                 extended_sessions += 1;
@@ -209,6 +209,9 @@ pub(super) fn check_rows(rows: &MemoryRows) {
                     assert!((1..=2).contains(&user.tokens.len()) && !user.roles.is_empty());
                 }
             }
+            (RowKey::TokenLifetimes, Row::TokenLifetimes(lifetimes)) => {
+                assert!(lifetimes.values().all(|ms| *ms > 0));
+            }
             (RowKey::Nodes, Row::Nodes(row)) => {
                 assert!(
                     row.nodes.values().any(|node| node.voter),
@@ -227,7 +230,10 @@ pub(super) fn check_rows(rows: &MemoryRows) {
             (RowKey::Job(..) | RowKey::EndedJob(..), Row::Job(_))
             | (RowKey::SessionJobs(_), Row::SessionJobs(_))
             | (RowKey::Ready(_), Row::Ready(_))
-            | (RowKey::JobTimer(..) | RowKey::SerialGuess(_), Row::Deadline)
+            | (
+                RowKey::JobTimer(..) | RowKey::SerialGuess(_) | RowKey::SafeRuns(_),
+                Row::Deadline,
+            )
             | (RowKey::Attempt(_), Row::Attempt(_))
             | (RowKey::ToolJobs(_), Row::ToolJobs(_))
             | (RowKey::ToolPace(_), Row::ToolPace(_))

@@ -76,6 +76,9 @@ fn run(
         {
             body.id = row.id.clone();
         }
+        if let Body::EndOutage(outage) = &mut command.body {
+            outage.time_ms = time_ms.max(machine.head().time_ms) + 100;
+        }
         let effects = machine.step(time_ms, &command);
         check(&before, time_ms, &command, &effects, &machine);
     }
@@ -148,6 +151,7 @@ proptest! {
             RowKey::Head
             | RowKey::OutageEnd
             | RowKey::Users
+            | RowKey::TokenLifetimes
             | RowKey::Nodes
             | RowKey::Backup => false,
             RowKey::Request(session, ..) | RowKey::Program(session, _) => !session.is_empty(),

@@ -14,7 +14,7 @@ use snakepit_proto::session::{
 };
 
 use super::calls::CallResult;
-use super::retry_plans::RetryPlan;
+use super::retry_plans::{RetryPlan, is_forced};
 use super::submits::{Submitted, accepted};
 use super::{Accepted, Caller, Event, Events, Problem, Result, Time, Value, non_default, parse_id};
 use crate::failure::{ErrorKind, unavailable};
@@ -349,20 +349,24 @@ pub(super) struct RetryQuery {
     /// Rerun a workflow from the latest call of the step with this name, or from the entry with this number. Only admins may.
     #[serde(default)]
     from_step: String,
-    /// Refuse the retry if its plan has risks.
+    /// Retry the job even if its plan has risks. This doesn't extend to a workflow's children.
     #[serde(default)]
-    skip_risky: bool,
+    force: bool,
+    /// True asks for the default, which refuses a risky retry. False means `force`.
+    #[serde(default)]
+    skip_risky: Option<bool>,
 }
 
 impl RetryQuery {
-    fn request(&self) -> RerunJobRequest {
-        RerunJobRequest {
+    fn request(&self) -> Result<RerunJobRequest> {
+        Ok(RerunJobRequest {
             session_id: self.id.0.session.clone(),
             name: self.id.0.name.clone(),
             position: 0,
             from_step: self.from_step.clone(),
-            skip_risky: self.skip_risky,
-        }
+            force: is_forced(self.force, self.skip_risky)?,
+            ..RerunJobRequest::default()
+        })
     }
 }
 
@@ -383,10 +387,10 @@ pub(super) async fn retry(
         admit_rerun(&mut caller).await?;
     }
     let JobIdParam(id) = &query.id;
-    // This only names the risks. The write enforces `skip_risky`, and reports its own errors.
-    let plan = caller.read(query.request(), jobs::plan_retry).await;
+    // This only names the risks. The write checks them, and reports its own errors.
+    let plan = caller.read(query.request()?, jobs::plan_retry).await;
     caller
-        .write(&id.session, query.request(), jobs::rerun_job)
+        .write(&id.session, query.request()?, jobs::rerun_job)
         .await?;
     let mut response = accepted(id.to_string());
     response.0.risks = RetryPlan::from(plan.unwrap_or_default()).risks;
@@ -399,6 +403,9 @@ pub(super) async fn plan_retry(
     (): (),
 ) -> Result<Json<RetryPlan>> {
     Ok(Json(
-        caller.read(query.request(), jobs::plan_retry).await?.into(),
+        caller
+            .read(query.request()?, jobs::plan_retry)
+            .await?
+            .into(),
     ))
 }

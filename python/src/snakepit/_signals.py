@@ -10,6 +10,11 @@ SKIPPED: Final = (
 )
 
 
+def default_warning(name: str) -> str:
+    """The warning of a job whose wait has skipped a write, and then returned its default."""
+    return f"the wait for variable {name} has returned its default, and the job {SKIPPED}"
+
+
 class SignalWait(NamedTuple):
     """A wait for a variable. Unless `shared`, it skips what was consumed before its job was submitted."""
 

@@ -244,7 +244,7 @@ def test_an_invalid_project_names_the_cause(tmp_path: Path, manifest: str, messa
 
 
 @needs_nodes
-def test_a_bare_client_stays_in_memory_or_warns(
+def test_a_bare_client_stays_in_memory(
     project: Path, cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SNAKEPIT_ENDPOINTS", cluster.endpoints[0])
@@ -263,17 +263,13 @@ def test_a_bare_client_stays_in_memory_or_warns(
     tools: list[Callable[[], object]] = [earlier_client, own_thread, new_client]
     with snakepit.connect() as bare:
         real = bare.create_session("bank")
-        with testing.connect(tools, project=project) as client:
-            bank = client.create_session("bank")
-            for tool in tools:
-                client.call(tool.__name__)
-            assert [version.who for version in bank.history("deposits")] == ["teller", "test", "test"]
-            assert "deposits" not in real
-        with testing.connect(tools) as client:
-            for tool in tools:
-                with pytest.warns(RuntimeWarning, match=f"real cluster at {cluster.endpoints[0]}"):
+        for given in (project, None):
+            with testing.connect(tools, project=given) as client:
+                bank = client.create_session("bank")
+                for tool in tools:
                     client.call(tool.__name__)
-        assert real["deposits"] == 3
+                assert [version.who for version in bank.history("deposits")] == ["teller", "test", "test"]
+        assert "deposits" not in real
 
 
 @needs_nodes

@@ -4,7 +4,7 @@ import contextlib
 import time
 
 from snakepit import Session, Transaction, connect, current_job, durable, step, tool, workflow
-from snakepit.errors import Refused
+from snakepit.errors import SnakepitError, ToolError
 from tests.markers.value_tools import mark
 
 
@@ -50,8 +50,6 @@ def fetch(source: str, how: str) -> object:
         if how == "job_error":
             return session.submit("complain").result()
         return peek([source], fails=how == "step_error")
-    except Refused:
-        raise
     except Exception as error:
         return str(error)
 
@@ -73,17 +71,54 @@ def pull(session: Session, source: str, may_send: bool = True) -> bool:
 
 @workflow
 def nightly(session: Session, sources: list[str], policy: str) -> int:
+    caught = BaseException if policy == "catches all" else SnakepitError
     total = 0
     for source in sources:
         if policy == "no value":
             total += connect().session(source).submit("ignore").result() or 1
             continue
-        with contextlib.suppress(*[Refused] * (policy != "uncaught")):
-            total += connect().session(source).submit("report").result()["count"]
-            if policy == "branches":
-                takes(source)
+        if policy == "child":
+            with contextlib.suppress(ToolError):
+                total += session.submit("count_of", source=source).result()
+            continue
+        try:
+            job = connect().session(source).submit("ignore" if policy == "status" else "report")
+            job.result()
+            total += job.status().error is None if policy == "status" else 1
+        except caught:
+            session["fallback"] = policy
     session.ask("go on?", by="*", timeout_s=3600)
     return total
+
+
+@workflow
+def count_of(source: str) -> int:
+    return connect().session(source).submit("report").result()["count"]
+
+
+@step(retries=1, retry_delay_s=0)
+def send_export(source: str) -> None:
+    document = connect().session(source).export()
+    if source not in _failed_exports:
+        _failed_exports.add(source)
+        raise ConnectionError(document)
+
+
+_failed_exports: set[str] = set()
+
+
+@step
+def erase(subject: str) -> None:
+    connect().erase_subject(subject)
+
+
+@workflow
+def forget(session: Session, source: str, subject: str) -> str:
+    send_export(source)
+    session.ask("erase?", by="*", timeout_s=3600)
+    erase(subject)
+    session.wait_for("confirm", timeout_s=3600)
+    return "confirmed"
 
 
 @workflow
@@ -120,6 +155,10 @@ def send(session: Session, target: str, how: str) -> None:
             other.submit("ignore", value=value)
         case "call":
             connect().call("ignore", target, value=value)
+        case "metadata":
+            connect().create_session(f"copy-{target}", metadata={"note": value})
+        case "import":
+            connect().import_session({**other.export(), "metadata": {"note": value}}, f"copy-{target}")
         case "add":
             other.add("count", 1)
 

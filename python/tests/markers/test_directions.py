@@ -109,16 +109,29 @@ def test_replays_after_an_erasure(nodes):
     own, ids = new_session(nodes.client), [source.id for source in sources]
     jobs = {
         policy: until_asking(own.submit("nightly", sources=ids, policy=policy))
-        for policy in ("caught", "no value", "uncaught", "branches")
+        for policy in ("child", "no value", "caught", "catches all", "status")
     }
     jobs["one step"] = until_asking(own.submit("gather", sources=ids))
     nodes.client.erase_subject(sources[0].info().subject)
     for job in jobs.values():
         answer(job)
-    assert (jobs["caught"].result(), jobs["no value"].result()) == (1, 2)
-    assert state_at_end(jobs["uncaught"]) == state_at_end(jobs["one step"]) == "failed"
-    wait_until(lambda: "came from a subject that has been erased" in jobs["branches"].status().reason)
-    assert answer(until_asking(own.submit("nightly", sources=ids, policy="caught"))).result() == 1
+    assert jobs.pop("child").result() == jobs.pop("no value").result() == 2
+    for job in jobs.values():
+        with pytest.raises(ToolError, match=r"erased since; hint: .* child workflow"):
+            job.result()
+    assert "fallback" not in own
+    assert answer(until_asking(own.submit("nightly", sources=ids, policy="child"))).result() == 1
+
+
+def test_a_workflow_exports_erases_and_confirms(nodes):
+    source, own = new_session(nodes.client, ""), new_session(nodes.client)
+    job = answer(until_asking(own.submit("forget", source=source.id, subject=source.info().subject)))
+    wait_until(lambda: "waits for a variable" in job.status().reason or job.status().has_ended)
+    with pytest.raises(SnakepitError, match="erased"):
+        source["document"]
+    own["confirm"] = True
+    assert job.result() == "confirmed"
+    assert_nothing_in_plaintext(nodes)
 
 
 def test_a_timeline_follows_the_read_rules_of_other_sessions(nodes, customer):
@@ -152,6 +165,9 @@ def test_sealed_work_sends_values_only_to_its_own_subject(nodes, tool):
         for target in outside:
             with pytest.raises(ToolError, match="outside its subject"):
                 push(target, how)
+    for how in ("metadata", "import"):
+        with pytest.raises(ToolError, match="outside its subject"):
+            push(outside[0], how)
     push(outside[0], "add")
     assert dict(outside[0]) == {"count": 1}
     assert_nothing_in_plaintext(nodes)

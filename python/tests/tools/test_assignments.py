@@ -1,6 +1,7 @@
 """A tool's assignment fails if another writer has changed the variable since the tool read it."""
 
 import contextvars
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -68,6 +69,28 @@ def test_put_is_conditional_despite_a_write_of_another_variable(shop, mark):
 
     with pytest.raises(errors.ToolError, match="variable n was not assigned"):
         shop.submit(mark, run).result()
+
+
+def test_a_touch_keeps_it_conditional(shop):
+    def run(session: Session):
+        before = session["n"]
+        session.touch()
+        shop.interfere()
+        session["n"] = before + 1
+
+    with pytest.raises(errors.ToolError, match="variable n was not assigned"):
+        shop.submit(tool, run).result()
+
+
+def test_the_tools_own_threads_are_no_other_writers(shop):
+    def run(session: Session):
+        session.get("n")
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(lambda number: session.put("n", number), range(3)))
+        session["n"] = "done"
+
+    shop.submit(tool, run).result()
+    assert shop.session["n"] == "done"
 
 
 BETWEEN = {

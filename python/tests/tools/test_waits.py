@@ -47,6 +47,27 @@ def test_an_earlier_answer_counts_until_it_is_deleted(session):
     assert session.submit("strict", wait_s=0).result() == "new"
 
 
+@pytest.mark.parametrize("shared", [False, True])
+def test_one_write_answers_a_repeated_wait_only_if_it_is_shared(shared):
+    shipped = []
+
+    def run(session: Transaction) -> None:
+        for _ in range(3):
+            session.wait_for("approved", timeout_s=60, shared=shared)
+            shipped.append("order")
+
+    with testing.connect([run]) as client:
+        session = client.create_session("s")
+        answer(session, "", True)
+        job = session.submit("run", retries=3)
+        if shared:
+            job.result()
+        else:
+            with pytest.raises(errors.ToolError, match="already answered an earlier wait"):
+                job.result()
+        assert (len(shipped), job.status().attempt) == (3 if shared else 1, 1)
+
+
 def test_a_timeout_returns_the_default_or_fails_the_job(client, session, tmp_path):
     lenient = session.submit("review", outside=str(tmp_path))
     strict = session.submit("strict", wait_s=5, retries=3)

@@ -35,7 +35,9 @@ from snakepit._proto.worker_v1_pb2 import Call
 from snakepit.worker._calls._callbacks import Callbacks
 callbacks = Callbacks(sys.argv[1], 1 << 20)
 call = Call(session_id=sys.argv[2], call_token=sys.stdin.read())
-session = callbacks.session(types.SimpleNamespace(call=call, deadline=None, correlation_id=""))
+caller = types.SimpleNamespace(call=call, deadline=None, correlation_id="")
+caller.note_thread_request = lambda *_: None
+session = callbacks.session(caller)
 sums = [gevent.spawn(session.add, "n", 1) for _ in range(4)]
 print(sorted(one.get() for one in sums), len(callbacks._endpoints._frames._links) > 1)
 """

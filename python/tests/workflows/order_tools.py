@@ -18,6 +18,16 @@ def durable_order(session: Session, by: str = "*", shared: bool = False, seconds
 
 
 @workflow
+def glance(session: Session):
+    return session.wait_for("paid", timeout_s=0, default="unpaid")
+
+
+@durable
+def durable_glance(session: Session):
+    return session.wait_for("paid", timeout_s=0, default="unpaid")
+
+
+@workflow
 def instalments(session: Session, paid: list[int]):
     paid = [*paid, session.wait_for("paid", timeout_s=DAY)]
     return paid if len(paid) == 2 else current_job().restart(paid=paid)

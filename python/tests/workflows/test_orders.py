@@ -44,6 +44,19 @@ def other(shop):
     return neighbour(shop, "other")
 
 
+@pytest.mark.filterwarnings("ignore:.*has returned its default")
+@pytest.mark.parametrize("tool", ["glance", "durable_glance"])
+def test_a_job_that_gets_its_default_still_says_that_it_has_skipped_a_write(shop, tool):
+    def run():
+        job = shop.session.submit(tool)
+        return job.result(), "skipped a write" in job.status().reason
+
+    assert run() == ("unpaid", False)
+    shop.session["paid"] = 1
+    assert run() == (1, False)
+    assert run() == ("unpaid", True)
+
+
 @both_kinds
 def test_each_order_needs_its_own_payment(shop, tool):
     session = shop.session

@@ -10,10 +10,17 @@ from typing import Any, Final
 
 from snakepit._proto.session_v1_pb2 import CommitRequest, Seen
 from snakepit._proto.snakepit_bridge_pb2 import Variable
-from snakepit._running import current, has_safe_defaults
+from snakepit._running import Running, current, has_safe_defaults
 from snakepit.errors import Conflict
 
-_READS: Final = frozenset(("GetVariable", "GetVariables", "GetVariableHistory", "ListVariables", "ReadList"))
+# These methods change no variable, and wait for no other writer.
+_UNRELATED: Final = frozenset(
+    (
+        *("GetVariable", "GetVariables", "GetVariableHistory", "ListVariables", "ReadList"),
+        *("GetSession", "Heartbeat", "InitializeSession", "ListSessions", "ExportSession", "ExportParts"),
+        *("GetProgram", "ListPrograms", "PutProgram", "DeleteProgram", "ListTools", "Ping", "Status"),
+    )
+)
 
 
 def note_read(session_id: str, name: str, variable: Variable | None) -> None:
@@ -31,10 +38,9 @@ def precondition(session_id: str, name: str) -> Seen | None:
     return None if read is None else Seen(name=name, variable_id=read[0], version=read[1])
 
 
-def note_request(method: str, request: Any) -> None:
-    """Forget the reads that a request may outdate."""
-    call = current.get()
-    if call is None or not call.reads or method in _READS:
+def note_request(call: Running | None, method: str, request: Any) -> None:
+    """Forget the reads of a call that its request may outdate."""
+    if call is None or not call.reads or method in _UNRELATED:
         return
     if isinstance(request, CommitRequest) and not request.submits:
         written = {change.name for change in request.changes}

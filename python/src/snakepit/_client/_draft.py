@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -146,6 +147,7 @@ class Draft:
             return value
         if default is NO_DEFAULT:
             raise VariableNotFoundError(f"Variable not found: {name}")
+        self._watch_own(name, default)
         return default
 
     def get_many(self, names: tuple[str, ...], default: Any = NO_DEFAULT) -> Steps[dict[str, Any]]:
@@ -178,7 +180,10 @@ class Draft:
             raise Invalid(f"variable {name} is a number, not a list")
         if written.value is not None:
             stored = _as_list(name, self._scope.codec.decode(*written.value))
-        return self._with_items([] if written.deleted and not written.value else stored, written)[-count:]
+        items = self._with_items([] if written.deleted and not written.value else stored, written)[-count:]
+        if any(type(item) in (list, dict) for item in items):
+            self._watch_own(name, items, is_slice=True)
+        return items
 
     def exists(self, name: str) -> Steps[bool]:
         """Whether the variable exists. The items of a long list are not read."""
@@ -210,6 +215,16 @@ class Draft:
             self._copies = self._copies or _lost_changes.Copies(self._scope.codec)
             self._copies.watch(name, copy, partial(self._current, name, variable, written), _place())
 
+    def _watch_own(self, name: str, value: Any, *, is_slice: bool = False) -> None:
+        """Watch a value that can't be decoded from the variable again."""
+        if type(value) in (list, dict):
+            codec = self._scope.codec
+            self._copies = self._copies or _lost_changes.Copies(codec)
+            # A default need not be storable.
+            with contextlib.suppress(Invalid):
+                original = partial(codec.decode, *codec.encode(value))
+                self._copies.watch(name, value, original, _place(), is_slice=is_slice)
+
     def _current(self, name: str, variable: pb.Variable | None, written: Written) -> Any:
         """A new copy of the value with the changes of this transaction."""
         codec = self._scope.codec
@@ -233,6 +248,9 @@ class Draft:
     def set(self, name: str, value: Any) -> None:
         """Set a variable, or create it."""
         self._write(name, Written(value=self._scope.codec.encode(value, name=f"variable {name}")))
+        # An empty value was assigned to be filled. A program may well reuse or clear any other.
+        if type(value) in (list, dict) and not value:
+            self._watch_own(name, value)
 
     def setdefault(self, name: str, default: Any, *, copy: bool) -> Steps[Any]:
         """The value. A missing variable is created with `default`. Without `copy`, that is the result."""
@@ -335,7 +353,11 @@ class Draft:
         change.deleted |= self._written.get(name, _NOTHING).deleted
         self._written[name] = change
         if self._copies is not None:
-            self._copies.forget(name)
+            operation = operation or change
+            if operation.items or operation.keep is not None:
+                self._copies.note_append(name, operation.items)
+            else:
+                self._copies.note_replacement(name, change.value)
 
     def submit(self, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> jobs.Address:
         """Keep a job, which exists after the commit."""

@@ -19,8 +19,8 @@ from snakepit._transport._aio_endpoints import AsyncEndpoints
 from snakepit._transport._base_endpoints import BaseEndpoints
 from snakepit._transport._endpoints import Endpoints
 
-# Returns the connection to use instead of the given one, or None to let the request through.
-Interceptor = Callable[[BaseEndpoints], BaseEndpoints | None]
+# Returns the connection to use instead of the given one.
+Interceptor = Callable[[BaseEndpoints], BaseEndpoints]
 
 _current: Final[ContextVar[Interceptor | None]] = ContextVar("snakepit_interceptor", default=None)
 # For threads that a tool starts, which don't inherit context variables.

@@ -11,6 +11,7 @@ from typing import Any, Final, Generic, TypeVar, get_args
 from google.protobuf.any_pb2 import Any as AnyMessage
 
 from snakepit._client import _assignments
+from snakepit._running import current
 from snakepit._transport import _methods, _status
 from snakepit._transport._methods import A, Metadata, Method, Q
 from snakepit._values._codec import Codec
@@ -89,7 +90,7 @@ class Scope:
 
     def call(self, method: Method[Q, A], request: Q, read: Callable[[A], R]) -> Call[R]:
         """Create a call with this scope's metadata."""
-        _assignments.note_request(method.name, request)
+        _assignments.note_request(current.get(), method.name, request)
         if self.metadata:
             method = replace(method, metadata=(*method.metadata, *self.metadata))
         return Call(method, request, read)

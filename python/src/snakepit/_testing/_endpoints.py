@@ -72,6 +72,8 @@ class _Connection(BaseEndpoints):
         """Add all headers to the method, and start the request's timeout."""
         if (call := current.get()) is not None:
             call.check_subject(request)
+        if self._invocation is not None:
+            self._invocation.note_thread_request(method.name, request)
         for name in unsupported:
             _support.warn(f"ignores the option {name}")
         headers = (*self._metadata, *method.metadata, *metadata, (_methods.REQUEST_ID, request_id))

@@ -63,13 +63,9 @@ class Node:
         self.jobs = Jobs(self._memory, pool, self._worker.find, self._run_attempt)
         self._worker.start()
 
-    def intercept(self, real: BaseEndpoints) -> BaseEndpoints | None:
+    def intercept(self, real: BaseEndpoints) -> BaseEndpoints:
         """Handle a request that the adapter sends through a client without endpoints."""
-        if self.pool.project is not None:
-            return replacing(real, self)
-        hint = "pass project= to keep it in memory, or give the client endpoints"
-        _support.warn(f"lets a tool's connect() reach the real cluster at {real._targets[0]}", hint)
-        return None
+        return replacing(real, self)
 
     def answer(self, method: Method[Q, A], request: Q, invocation: Invocation | None = None) -> Any:
         """The response to a request of a client, or of a tool."""

@@ -7,13 +7,14 @@ import threading
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
+from snakepit._client import _assignments
 from snakepit._client._draft import Draft
 from snakepit._client._scope import Scope, Steps
 from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
 from snakepit._client._workflow_transport import WorkflowTransport
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
-from snakepit._running import StopRequest, Stream, workflow_step
+from snakepit._running import StopRequest, Stream, current, workflow_step
 from snakepit._signals import SignalWait
 from snakepit._transport import _trace_context
 from snakepit._transport._methods import AsyncTransport, Metadata, Method, Transport
@@ -218,6 +219,12 @@ class Invocation:
         """Refuse a request that takes sealed values outside their subject, and note what a step reads."""
         if self.is_sealed or self.entry.is_workflow:
             _subjects.check(self, request)
+
+    def note_thread_request(self, method: str, request: object) -> None:
+        """Count a request of the call's session as the call's own, also on a thread without its context."""
+        # A workflow's journal sends from other threads too, at times that a replay can't repeat.
+        if self.reads and current.get() is None and not self.entry.is_workflow:
+            _assignments.note_request(self, method, request)
 
     def note_loss(self, message: str, subject: str) -> None:
         """Show a warning on the job, unless it has one that begins with this subject. Only for jobs."""

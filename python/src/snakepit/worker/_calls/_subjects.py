@@ -88,6 +88,10 @@ def _sends_values(request: object) -> bool:
         return bool(request.submits) or any(
             it.HasField("set") or it.list.items or it.trimmed_list.list.items for it in request.changes
         )
+    if isinstance(request, bridge.InitializeSessionRequest):
+        return bool(request.metadata)
+    if isinstance(request, pb.ImportSessionRequest):
+        return not (request.session_id or request.export.session_id).startswith(SEALED_PREFIX)
     return isinstance(request, _WRITES)
 
 

@@ -39,6 +39,8 @@ class Trail:
     corrected_tables: str = ""
     # The subjects that it has looked up, by session.
     subjects: dict[str, str] = field(default_factory=dict)
+    # The key of the first wait that a write has answered, by variable, `by` and the write's log position.
+    answers: dict[tuple[str, str, int], bytes] = field(default_factory=dict)
 
     def add(self, effect: Effect) -> None:
         """Record an effect. Those of stored steps make room for it."""

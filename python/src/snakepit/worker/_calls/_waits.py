@@ -25,7 +25,7 @@ from snakepit._proto.snakepit_bridge_pb2 import (
     VariableWait,
 )
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
-from snakepit._signals import SKIPPED, SignalWait
+from snakepit._signals import SKIPPED, SignalWait, default_warning
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _methods
 from snakepit._values import _encoding
@@ -76,11 +76,15 @@ def wait_for(call: Attempt, scope: Scope, wait: SignalWait) -> Steps[Any]:
             # The answer came after the deletion, so the variable exists again.
             transaction.draft.revert(name)
         answer = VariableHistoryEntry.FromString(outcome.binary_value)
+        call.steps.trail.answers.setdefault((name, by, answer.position), outcome_key)
         return scope.decode(answer.value, answer.binary_value)
+    has_skipped = "skipped" in _encoding.decode(outcome.value)
     if default is NO_DEFAULT:
         who = "nobody" if by == "*" else f"nobody who matches {by}"
-        note = f", and the job {SKIPPED}" if "skipped" in _encoding.decode(outcome.value) else ""
+        note = f", and the job {SKIPPED}" if has_skipped else ""
         raise mark_final(TimeoutError(f"{who} set the variable {name} within {timeout_ms / 1000:g} s{note}"))
+    if has_skipped:
+        call.steps.trail.add_loss(warning := default_warning(name), warning)
     return default
 
 
@@ -97,6 +101,7 @@ def _decide(call: Attempt, scope: Scope, wait: SignalWait, *, key: bytes, until_
     skipping = yield from _find_new_answer(call, scope, wait, after, until_ms)
     answer, seen = skipping or (yield from _find_answer(call, scope, wait, after, until_ms))
     if answer is not None:
+        _refuse_reuse(call, wait, answer, key)
         author = {"variable": name, "by": answer.cause.principal, "version": answer.version}
         outcome = StepResult(value=_encoding.encode(author)[0], binary_value=answer.SerializeToString())
         signal = Signal(variable=name, by=by, position=answer.position)
@@ -112,6 +117,18 @@ def _decide(call: Attempt, scope: Scope, wait: SignalWait, *, key: bytes, until_
         raise mark_final(Refused(f"a replay can't wait for variable {name}, which has no answer in its fork"))
     pending = VariableWait(variable=name, by=by, seen=seen, has_skipped=bool(skipping))
     _suspend(call, pending, until_ms - now_ms)
+
+
+def _refuse_reuse(call: Attempt, wait: SignalWait, answer: VariableHistoryEntry, key: bytes) -> None:
+    """Every call of a step runs, so a loop around an equal wait would act several times on one write."""
+    first_key = call.steps.trail.answers.get((wait.name, wait.by, answer.position), key)
+    if first_key != key and call.call.job.safe_defaults and not wait.shared:
+        problem = f"the same write of variable {wait.name} has already answered an earlier wait of this job"
+        hint = (
+            "to wait for a new write, delete the variable between the waits, or use @workflow; "
+            "to get the same answer again, pass shared=True"
+        )
+        raise mark_final(Refused(problem, hint=hint))
 
 
 def _suspend(call: Attempt, wait: VariableWait, timeout_ms: int) -> NoReturn:

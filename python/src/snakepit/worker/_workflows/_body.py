@@ -17,7 +17,8 @@ from snakepit._client._scope import Call, Scope
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto.events_v1_pb2 import WaitCondition
 from snakepit._running import warn_once
-from snakepit._signals import SKIPPED, SignalWait
+from snakepit._signals import SKIPPED, SignalWait, default_warning
+from snakepit._tools._durable import mark_final
 from snakepit._transport._methods import Method
 from snakepit.errors import Invalid, Refused, StillRunning
 from snakepit.worker._calls._invocation import Invocation
@@ -49,6 +50,7 @@ class Body:
         self, invocation: Invocation, journal: ClusterJournal, engine: Engine, resources: Resources
     ) -> None:
         self._stop_request = invocation.stop_request
+        self._trail = invocation.steps.trail
         self.resources = resources
         self._journal = journal
         self._engine = engine
@@ -188,8 +190,10 @@ class Body:
 
         def on_timeout() -> object:
             recorded = operation.outcome and operation.outcome.value
-            if default is NO_DEFAULT and recorded and recorded.data:
-                raise TimeoutError(f"nobody set the variable {name} in time, and the job {SKIPPED}")
+            if recorded and recorded.data:
+                if default is NO_DEFAULT:
+                    raise TimeoutError(f"nobody set the variable {name} in time, and the job {SKIPPED}")
+                self._trail.add_loss(warning := default_warning(name), warning)
             return _or_raise(default, f"nobody set the variable {name}")
 
         condition = Condition(WaitCondition(variable=name, by=[by]), skips_consumed=not shared)
@@ -324,9 +328,8 @@ class Body:
             return plan.on_timeout()
         recorded = outcome.value or Recorded()
         self._children.update(recorded.children)
-        # A job's status is complete without its values.
-        if recorded.is_erased and (plan.operation.kind, outcome.status) != ("session", "ok"):
-            raise Refused(ERASED, hint="catch Refused around the call, to go on without that subject")
+        if recorded.is_erased:
+            self._engine.fail(mark_final(Refused(ERASED)))
         try:
             if outcome.status == "ok":
                 return plan.read(recorded)

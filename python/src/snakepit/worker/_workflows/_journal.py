@@ -420,7 +420,6 @@ def _decode(stored: pb.JournalEntry) -> Entry:
         recorded = Recorded(result, data, stored.changed, message.children, is_erased)
         entry.outcome = Outcome(message.outcome, recorded, message.event)
         entry.has_failed = _has_failed(message, data)
-        entry.is_erased = is_erased
     elif entry.kind == "step" and entry.digests is None:
         entry.full_arguments = pb.StepResult.FromString(message.arguments).value.value
     return entry

@@ -72,17 +72,6 @@ def explain(entry: Entry, release: str, instead: str, arguments: Sequence[str] =
     return problem, NOT_DETERMINISTIC if entry.is_from(release) else f"{hint}, or roll back"
 
 
-def erasure_hint(entries: Iterable[Entry], missed: Entry) -> str:
-    """The hint for a job that may have left its journal because an earlier outcome was erased; or empty."""
-    for entry in entries:
-        if entry.number < missed.number and entry.is_erased:
-            return (
-                f"entry {entry.number} came from a subject that has been erased since, so its call raises "
-                "Refused; cancel the job, or deploy code that makes the recorded calls without that value"
-            )
-    return ""
-
-
 def fits(start: Entry, operation: Operation) -> bool:
     """Whether a new call differs from a start entry only in what doesn't identify it."""
     if operation.start is not None or (operation.kind, operation.name) != (start.kind, start.name):

@@ -24,8 +24,12 @@ NEVER: Final = 2**63
 ENDS_SCOPES: Final = "ends scopes"
 # The prefix of the names that Snakepit itself passes to `changed`. Programs can't remove those calls.
 OWN_BRANCH: Final = "snakepit: "
-# The message of the error that a replay raises in place of an erased outcome.
-ERASED: Final = "the outcome of this call came from a sealed session whose subject has been erased since"
+# The message of the error that fails a job whose replay needs an erased outcome.
+ERASED: Final = (
+    "the workflow can't be replayed, because it has read a sealed session whose subject has been erased "
+    "since; hint: read each subject in a child workflow that ends after the read, or in a step that returns "
+    "None"
+)
 
 
 class Closed(Unwind):
@@ -308,8 +312,6 @@ class Entry:
     resumed_ms: int = 0
     # In a stored end: whether a step, a called tool or an awaited job has failed.
     has_failed: bool = False
-    # In a stored end: `Recorded.is_erased`.
-    is_erased: bool = False
 
     def is_from(self, release: str) -> bool:
         """Whether this code is known to have written it."""

@@ -58,8 +58,11 @@ class Running(Protocol):
         """Whether the calling code is part of a step."""
         ...
 
-    def step_idempotency_key(self) -> str | None:
-        """The key of the step that the calling code is part of, if that has its own. Only for jobs."""
+    def step_idempotency_key(self, *, is_read: bool = False) -> str | None:
+        """The key of the step that the calling code is part of, if that has its own. Only for jobs.
+
+        With `is_read`, the program is about to use it, which a retry may refuse.
+        """
         ...
 
     @property

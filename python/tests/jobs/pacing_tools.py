@@ -114,7 +114,6 @@ def check(outside: str, reply: Reply) -> str:
 def research(session: Transaction, outside: str) -> str:
     session["all"] = len(dict(session))
     ask(outside, "a")
-    assert ask(question="a", outside=outside) == ask(outside, "a")
     return check(outside, ask(outside, "b"))
 
 

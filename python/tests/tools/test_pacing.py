@@ -61,8 +61,8 @@ def test_the_key_of_a_step_has_its_name_and_the_values_of_its_arguments() -> Non
 
     def run() -> None:
         for value in (1, "1", True, b"1", {"a": 1, "b": 2}, {"b": 2, "a": 1}, 1):
-            step(note)(value)
-        step(note, name="other")(1)
+            step(note, each_call=False)(value)
+        step(note, name="other", each_call=False)(1)
 
     with testing.connect([run]) as client:
         client.submit("run").result()
@@ -103,7 +103,7 @@ def test_defaults_are_part_of_the_key_of_a_step() -> None:
     runs: list[int] = []
     missing = object()
 
-    @step
+    @step(each_call=False)
     def note(d: dict[str, int], x: int = 1, client: Any = missing) -> None:
         runs.append(x)
 

@@ -9,11 +9,16 @@ import pytest
 from snakepit import testing, tool
 
 PREAMBLE = """
+import contextlib, functools, pytest
 from snakepit import durable, step, tool
 ran = []
 @tool
 def one() -> int:
     return 1
+"""
+IN_LIBRARY = """
+patch.setattr(pytest, "NAME", lambda: ran.append(1), raising=False)
+pytest.NAME.__module__ = "pytest"
 """
 
 
@@ -29,14 +34,23 @@ def one() -> int:
         ("def NAME(text): ran.append(1)", False, "requires arguments"),
         ("import json as NAME", False, ""),
         (f"def NAME(): ran.append(1)\nNAME.__module__ = {__name__!r}", True, ""),
-        ("def NAME(): ran.append(1)\nNAME.__module__ = 'pytest'", False, "from the library pytest"),
-        ("def NAME(): ran.append(1)\nNAME.__module__ = one.__module__ = 'pytest'", True, ""),
+        (f"{IN_LIBRARY}from pytest import NAME", False, "from the library pytest"),
+        (f"{IN_LIBRARY}from pytest import NAME\none.__module__ = 'pytest'", True, ""),
+        (f"{IN_LIBRARY}NAME = functools.partial(pytest.NAME)", True, ""),
+        ("def other(): ran.append(1)\nother.__module__ = 'pytest'\nNAME = other", True, ""),
+        ("stack = contextlib.ExitStack()\nstack.callback(ran.append, 1)\nNAME = stack.close", True, ""),
     ],
 )
 def test_hooks_of_a_module(
-    caplog: pytest.LogCaptureFixture, name: str, source: str, is_hook: bool, warning: str
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    name: str,
+    source: str,
+    is_hook: bool,
+    warning: str,
 ) -> None:
     module = ModuleType("adapter")
+    vars(module)["patch"] = monkeypatch
     exec(PREAMBLE + source.replace("NAME", name), vars(module))
     with testing.connect(module) as client:
         assert client.call("one").value == 1

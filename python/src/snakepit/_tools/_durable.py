@@ -216,7 +216,8 @@ class CurrentJob(_Stoppable):
 
     Pass `idempotency_key` to external systems so that they can deduplicate side effects. The key is stable
     across attempts and `Job.retry`, and each run of a cron job gets a new one. Each call of a step has its
-    own key. In a workflow, only steps may read it.
+    own key. Outside a workflow, that depends on the step's arguments, and reading it fails a retry that
+    has changed them. In a workflow, only steps may read it.
     """
 
     id: str
@@ -261,7 +262,7 @@ def _expose_key_reads() -> None:
                 "the workflow reads the job's idempotency_key, which all its steps and rounds would share",
                 "read it inside the step, or use current_job().id as a reference",
             )
-        return call.step_idempotency_key() or slot.__get__(job)
+        return call.step_idempotency_key(is_read=True) or slot.__get__(job)
 
     setattr(CurrentJob, slot.__name__, property(idempotency_key, slot.__set__))
 

@@ -15,7 +15,7 @@ from snakepit._client._ops.submits import JobOptions
 from snakepit._client._ops.variables import NO_DEFAULT
 from snakepit._client._scope import Call, Pause, Scope, Steps, principal_metadata
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._running import current, workflow_body, workflow_step
+from snakepit._running import current, has_safe_defaults, workflow_body, workflow_step
 from snakepit._signals import SignalWait
 from snakepit._stored_paths import _set_state
 from snakepit._tools._durable import mark_final, require_workflow
@@ -274,7 +274,7 @@ def wait_for(
         raise Refused("wait_for works only in a job", hint=hint)
     is_workflow = workflow_body.get() is not None or workflow_step.get() is not None
     if is_workflow and isinstance(name, list | tuple):
-        if shared or by != "*":
+        if shared or (by != "*" and has_safe_defaults()):
             raise Invalid("`by` and `shared` don't apply to a wait for jobs", hint="leave them out")
         return (yield from _wait_for_jobs(scope, name, _timeout_ms(timeout_s), default))
     _check_name("name", name)

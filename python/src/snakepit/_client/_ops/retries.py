@@ -9,7 +9,7 @@ from typing import Final
 from snakepit._client._ops.jobs import Address, JobStatus
 from snakepit._client._scope import Call, Steps
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._running import workflow_body
+from snakepit._running import has_safe_defaults, workflow_body
 from snakepit._transport import _methods
 from snakepit.errors import Invalid, Refused, SnakepitError
 
@@ -58,7 +58,9 @@ class Retry:
 
     @property
     def is_forced(self) -> bool:
-        """Whether the caller accepts the job's own risks."""
+        """Whether the caller accepts the job's own risks, as a job without `safe_defaults` does."""
+        if self.skip_risky is None and not has_safe_defaults() and workflow_body.get() is None:
+            return True
         return self.force or self.skip_risky is False
 
     def plan(self, job: Address, position: int = 0) -> Call[pb.RetryPlan]:

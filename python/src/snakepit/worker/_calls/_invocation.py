@@ -19,8 +19,9 @@ from snakepit._signals import SignalWait
 from snakepit._transport import _trace_context
 from snakepit._transport._methods import AsyncTransport, Metadata, Method, Transport
 from snakepit.telemetry import Sink
-from snakepit.worker._calls import _subjects, _waits
+from snakepit.worker._calls import _nested_calls, _subjects, _waits
 from snakepit.worker._calls._callbacks import Callbacks
+from snakepit.worker._calls._key_reads import KeyReads
 from snakepit.worker._calls._step_runs import StepRuns, enclosing_steps
 from snakepit.worker._calls._write_guard import AsyncWriteGuard, WriteGuard
 from snakepit.worker._host._entries import Entry
@@ -67,6 +68,7 @@ class Invocation:
         "has_timed_out",
         "is_leaving",
         "item_count",
+        "key_reads",
         "output",
         "reads",
         "received",
@@ -112,6 +114,7 @@ class Invocation:
         self.stop_request = StopRequest() if call.HasField("job") else None
         if self.stop_request is not None:
             self.steps = StepRuns(call.job, now)
+            self.key_reads = KeyReads(self.steps)
         # Only for a workflow that may keep its slot through short waits. Once it is set, it no longer may.
         self.suspend_request: threading.Event | None = None
         # Whether a workflow should suspend before its next step, because the worker may be killed during it.
@@ -162,10 +165,15 @@ class Invocation:
         """Whether the calling code is part of a step."""
         return workflow_step.get() is not None or any(enclosing_steps())
 
-    def step_idempotency_key(self) -> str | None:
+    def step_idempotency_key(self, *, is_read: bool = False) -> str | None:
         """The key of the step that the calling code is part of, if that has its own. Only for jobs."""
-        step = workflow_step.get()
-        return self.steps.idempotency_key() if step is None else step.idempotency_key
+        if (step := workflow_step.get()) is not None:
+            return _nested_calls.idempotency_key(step)
+        key = self.steps.idempotency_key()
+        if key is not None and is_read:
+            # A property can't await. This blocks an event loop only in the first few calls of a step.
+            self.key_reads.note(self.callbacks.session(self)._sender.run)
+        return key
 
     @property
     def module(self) -> str:

@@ -58,6 +58,13 @@ class StepRun:
 
 
 _innermost: Final[ContextVar[StepRun | None]] = ContextVar("snakepit_step", default=None)
+# For each sync try with a timeout that the caller runs in: whether its time is up.
+abandonments: Final[ContextVar[tuple[threading.Event, ...]]] = ContextVar("snakepit_abandonments", default=())
+
+
+def _refuse_if_abandoned() -> None:
+    if any(abandoned.is_set() for abandoned in abandonments.get()):
+        raise Refused("this try of the step has exceeded its timeout, so it can't write or call steps")
 
 
 def enclosing_steps() -> Iterator[StepRun]:
@@ -85,6 +92,9 @@ class StepRuns:
         self.running: set[StepRun] = set()
         self.trail = Trail()
         self._keys: set[bytes] = set()
+        # The keys of all its calls, including the failed ones, and the keys that have had a result.
+        self.begun: set[bytes] = set()
+        self.replayed: set[bytes] = set()
         self._lock = threading.Lock()
         self.has_failed = False
         self._errors: deque[Exception] = deque(maxlen=_ERRORS_MAX)
@@ -110,6 +120,7 @@ class StepRuns:
 
     def begin(self, digest: bytes, *, each_call: bool, name: str = "") -> StepRun:
         """Give a call its key. With `each_call`, that is the first one which no equal call has taken."""
+        _refuse_if_abandoned()
         parent = _innermost.get()
         if self.has_failed and (parent is None or parent.is_suspended):
             if self.wait is not None:
@@ -124,6 +135,7 @@ class StepRuns:
                 run.number += 1
                 run.key = _numbered(digest, run.number)
             self._keys.add(run.key)
+            self.begun.add(run.key)
         for outer in enclosing_steps():
             outer.nested_keys.append(run.key)
         return run
@@ -277,6 +289,7 @@ class StepRuns:
 
     def check_write(self) -> None:
         """Raise the suspension again if the tool has swallowed it. Cleanup and running steps may write."""
+        _refuse_if_abandoned()
         if self.wait is None or is_unwinding():
             return
         run = _innermost.get()

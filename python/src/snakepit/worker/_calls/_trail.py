@@ -56,9 +56,7 @@ class Trail:
         if len(self.losses) < _LOSSES_MAX and not any(it.startswith(subject) for it in self.losses.copy()):
             self.losses[message] = None
 
-    def repeated(self, kind: str, *, step_key: bytes = b"") -> list[str]:
-        """The effects of one kind that the next attempt will repeat, or the next try of one step."""
+    def repeated(self, kind: str) -> list[str]:
+        """The effects of one kind that the next attempt will repeat."""
         effects = [it for it in self.effects.copy() if it.kind == kind]
-        if step_key:
-            effects = [it for it in effects if step_key in it.step_keys]
         return [it.what for it in effects if self.finished.keys().isdisjoint(it.step_keys)]

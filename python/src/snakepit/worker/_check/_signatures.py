@@ -12,12 +12,13 @@ from snakepit._proto.worker_v1_pb2 import StepSignature
 from snakepit._tools._annotations import signature_of
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
+from snakepit.worker._calls import _key_reads
 from snakepit.worker._jobs._steps import Step
 
 # The runtime stores these itself, so they have no function.
 BUILT_IN_STEPS: Final = frozenset(
     ("wait_for", "wait_for answered", "wait_for timed out", "left its subject", "read its tables exactly")
-)
+) | {_key_reads.RECORD}
 
 
 def find_steps() -> dict[str, Step]:
@@ -32,7 +33,7 @@ def describe(step: Step | None, *, safe_defaults: bool) -> StepSignature:
         return StepSignature()
     parameters = signature_of(step.function).parameters.values()
     defaults = {parameter.name: _digest_default(parameter) for parameter in parameters}
-    if safe_defaults:
+    if safe_defaults and step.each_call is not False:
         # A step finds its results after it has begun to ignore a parameter, but not the other way round.
         defaults |= dict.fromkeys(step.ignored, "ignored")
     return StepSignature(is_defined=True, each_call=bool(step.each_call), parameters=defaults)

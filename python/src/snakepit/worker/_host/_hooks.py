@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Iterable
 from types import ModuleType
 from typing import Any, Final
@@ -23,19 +24,27 @@ def find_non_hooks(source: type | ModuleType, tools: Iterable[object]) -> frozen
         value = getattr(source, name, None)
         if metadata_of(value) is not None or _is_step(value):
             non_hooks.add(name)
-        elif isinstance(source, ModuleType) and callable(value) and (why := _objection(value, packages)):
+        elif (
+            isinstance(source, ModuleType) and callable(value) and (why := _objection(name, value, packages))
+        ):
             non_hooks.add(name)
             logger.warning("%s.%s is not called as a lifecycle hook, because %s", source.__name__, name, why)
     return frozenset(non_hooks)
 
 
-def _objection(function: object, own_packages: set[str]) -> str:
+def _objection(name: str, function: object, own_packages: set[str]) -> str:
     """Why a module's function is no hook; empty if it is one. A package with tools may supply hooks too."""
     if _requires_arguments(function):
         return "it requires arguments"
-    package = _package_of(function)
-    if package not in own_packages and is_library(getattr(function, "__module__", None) or ""):
-        return f"it comes from the library {package}; hint: to run it, call it from a hook of your own"
+    home = getattr(function, "__module__", None) or ""
+    if _package_of(function) in own_packages or (inspect.isfunction(function) and not is_library(home)):
+        return ""
+    # Only an import brings the name along. `cleanup = executor.shutdown` is meant as a hook.
+    for module_name, module in sys.modules.copy().items():
+        package = module_name.partition(".")[0]
+        is_exported = inspect.getattr_static(module, name, None) is function
+        if is_exported and package not in own_packages and is_library(module_name):
+            return f"it comes from the library {package}; hint: to run it, call it from a hook of your own"
     return ""
 
 

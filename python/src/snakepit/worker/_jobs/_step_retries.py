@@ -8,7 +8,6 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from snakepit._proto.snakepit_bridge_pb2 import ToolError
-from snakepit._tools._durable import mark_final
 from snakepit.worker._calls._step_runs import StepRun
 
 if TYPE_CHECKING:
@@ -21,7 +20,7 @@ _POLL_S: Final = 0.1
 
 
 class Retries:
-    """The tries of one call. Without `retries`, only the job's own apply."""
+    """The tries of one call. After the last one, the job's own retries apply."""
 
     def __init__(self, job: Invocation, run: StepRun, retries: int | None, delay_ms: int | None) -> None:
         self._job, self._run = job, run
@@ -53,19 +52,19 @@ class Retries:
         add_wishes(wishes, error, self._job)
         if wishes.no_retry or wishes.postpone:
             return None
-        if self._failures == self._retries:
-            mark_final(error)
-            return None
-        # Only a new attempt can discard a transaction's changes, and nothing undoes other writes.
-        has_written = any(self._run.writes.batches) or steps.trail.repeated("write", step_key=self._run.key)
-        if self._retries is None or has_written:
+        has_tries = self._failures < (self._retries or 0)
+        if not has_tries or not self._is_repeatable():
             if self._delay_ms is not None and not wishes.HasField("retry_after_ms"):
                 with contextlib.suppress(AttributeError):
                     error.retry_after_s = self._delay_ms / 1000  # type: ignore[attr-defined]
-            if self._retries is not None:
-                error.add_note(
-                    f"the step {self._run.name} was not retried, because it has written to its session"
+            if has_tries:
+                subject = f"the step {self._run.name} was not retried"
+                message = (
+                    f"{subject}, because that would repeat its changes to the tool's transaction; "
+                    "hint: make them after the step, or use @workflow"
                 )
+                error.add_note(message)
+                self._job.note_loss(message, subject)
             return None
         first_ms = _DELAY_MS_DEFAULT if self._delay_ms is None else self._delay_ms
         delay_ms = min(first_ms << min(40, self._failures), max(first_ms, _BACKOFF_MS_MAX))
@@ -74,6 +73,14 @@ class Retries:
         self._failures += 1
         steps.begin_retry(self._run)
         return time.monotonic() + (0 if steps.skips_backoff else delay_ms / 1000)
+
+    def _is_repeatable(self) -> bool:
+        """Only a new attempt can discard a transaction's changes. Plain assignments needn't be discarded."""
+        writes = self._run.writes
+        operations = (operation for batch in writes.batches for operation in batch)
+        return all(
+            isinstance(it, tuple) and it[1].replaces and it[0] not in writes.reads for it in operations
+        )
 
     def _may_continue(self) -> bool:
         job = self._job

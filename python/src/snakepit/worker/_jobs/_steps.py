@@ -26,11 +26,13 @@ from snakepit._tools._until_stopped import close, close_async
 from snakepit._values._durations import to_count, to_ms
 from snakepit._values._known_secrets import is_secret
 from snakepit.errors import Exhausted, Invalid, Refused
+from snakepit.worker._calls import _nested_calls
 from snakepit.worker._calls._step_runs import StepRuns, nested_key
 from snakepit.worker._calls._step_writes import StoredWrites
 from snakepit.worker._jobs import _collector, _former_records, _hazards
 from snakepit.worker._jobs._step_retries import Retries
 from snakepit.worker._jobs._step_shield import survive_siblings
+from snakepit.worker._jobs._step_timeouts import call_on_thread
 from snakepit.worker._jobs._step_values import ASYNC_STREAM, STREAM, StepValues, pack
 
 if TYPE_CHECKING:
@@ -101,11 +103,13 @@ def step(
     session writes commit with its result. A `SecretStr` in its arguments is neither stored nor compared.
 
     - `retries`, `retry_delay_s`: they default to those of the job. Outside a workflow, the job keeps its slot
-      between tries, and a try that has written to the session fails the attempt instead.
-    - `timeout_s`: fail a try with `TimeoutError`. An async step is cancelled. A sync one needs a workflow. It
-      runs on another thread, which is abandoned: its session writes are discarded, but its effect may happen.
+      between tries, and its own retries apply after the last one. A try's session writes then stay, so one
+      that has added, appended, updated or submitted in the tool's transaction fails the attempt instead.
+    - `timeout_s`: fail a try with `TimeoutError`. An async step is cancelled. A sync one runs on another
+      thread, which is abandoned: it can no longer write to the session, but its effect may happen.
     - `ignore`: parameters that may differ in a replay, such as a prompt or a client. They aren't stored.
-      Never ignore one that tells a job's calls apart, or one call can get another's result.
+      Never ignore one that tells a job's calls apart, or one call can get another's result. With
+      ``each_call=False``, only those that have no JSON, such as a client, are ignored outside a workflow.
     """
     if function is None:
         return functools.partial(
@@ -125,7 +129,8 @@ def step(
             return body.call_step(definition, positional, named)
         _assignments.forget_reads()
         if definition.is_plain_call(positional, named):
-            return function(*positional, **named)
+            with definition.nested(positional, named):
+                return function(*positional, **named)
         return _Call(definition, positional, named).run()
 
     def run_generator(*positional: Any, **named: Any) -> Generator[Any, None, Any]:
@@ -137,8 +142,9 @@ def step(
             return await body.call_step_async(definition, positional, named)
         _assignments.forget_reads()
         if definition.is_plain_call(positional, named):
-            value = function(*positional, **named)
-            return await value if inspect.isawaitable(value) else value
+            with definition.nested(positional, named):
+                value = function(*positional, **named)
+                return await value if inspect.isawaitable(value) else value
         return await _Call(definition, positional, named).run_async()
 
     async def run_async_generator(*positional: Any, **named: Any) -> AsyncIterator[Any]:
@@ -204,17 +210,33 @@ class Step:
                     f"the step {self.name} has no parameter {ignored!r} to ignore",
                     hint=f"its parameters are: {', '.join(parameters)}",
                 )
-        if self.is_generator and (retries or retry_delay_s is not None or timeout_s is not None):
-            raise Invalid(
-                f"the step {self.name} is a generator, so it can't have retries or a timeout",
-                hint="return a list, or set retries and idle_timeout_s on the @durable tool",
-            )
         # For jobs that aren't workflows.
-        self.values_without_ignored = (
-            StepValues(function, self.name, converts=each_call is None, ignored=self.ignored)
-            if self.ignored
-            else self.values
-        )
+        self.values_without_ignored = self.values
+        if self.ignored and each_call is False:
+            # Calls that share a result must not differ in a prompt.
+            self.values_without_ignored = StepValues(
+                function, self.name, converts=False, optional=self.ignored
+            )
+        elif self.ignored:
+            self.values_without_ignored = StepValues(
+                function, self.name, converts=each_call is None, ignored=self.ignored
+            )
+
+    def nested(
+        self, positional: tuple[Any, ...], named: dict[str, Any]
+    ) -> contextlib.AbstractContextManager[None]:
+        """The scope of a plain call. In a workflow's step, any argument is allowed."""
+
+        def digest() -> bytes:
+            names = signature_of(self.function).parameters
+            values = StepValues(
+                self.function, self.short_name, converts=True, ignored=self.ignored, optional=names
+            )
+            return values.digest(positional, named)
+
+        # The steps of integrations only pass on the key of the step around them.
+        is_own = str(getattr(self.function, "__module__", "")).startswith("snakepit.")
+        return _nested_calls.inside(None if is_own else digest)
 
     def is_plain_call(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bool:
         """Whether a call is inside a workflow's step, or outside any job with arguments that have no key."""
@@ -240,15 +262,19 @@ class _Call:
         # Jobs without `safe_defaults` have stored their steps without regard to the options.
         has_options = self._job is not None and self._runs.safe_defaults
         self._timeout_s = step.timeout_s if has_options else None
-        if self._timeout_s is not None and not step.is_async:
-            problem = f"the step {step.name} did not run, because timeout_s can't interrupt a sync step here"
-            raise mark_final(Refused(problem, hint="make the step async, or use @workflow"))
+        has_retries = (step.retries, step.retry_delay_ms) != (None, None)
+        if self._job is not None and step.is_generator and (has_retries or step.timeout_s is not None):
+            self._timeout_s = None
+            warn_once(
+                f"retries and timeout_s have no effect on the generator step {step.name}; "
+                "hint: return a list, or set retries and idle_timeout_s on the @durable tool"
+            )
         self._values = step.values_without_ignored if has_options else step.values
         self._digest = self._values.digest(positional, named)
         self._each_call = self._runs.safe_defaults if step.each_call is None else step.each_call
         self._run = self._runs.begin(self._digest, each_call=self._each_call, name=step.name)
         self._retries: Retries | None = None
-        if self._job is not None and has_options and (step.retries, step.retry_delay_ms) != (None, None):
+        if self._job is not None and has_options and has_retries:
             self._retries = Retries(self._job, self._run, step.retries, step.retry_delay_ms)
         self._cuts = self._count_cuts()
         # A result with operations is stored under keys of its own, so that it is never replayed without them.
@@ -290,9 +316,12 @@ class _Call:
             return value if earlier is None else self._replay(earlier)
 
     def _call_function(self) -> Any:
+        call = functools.partial(self._step.function, *self._positional, **self._named)
         while True:
             try:
-                return self._step.function(*self._positional, **self._named)
+                if self._timeout_s is None:
+                    return call()
+                return call_on_thread(call, self._timeout_s, self._timeout_error())
             except Exception as error:
                 if self._retries is None or not self._retries.pause(error):
                     raise
@@ -316,8 +345,10 @@ class _Call:
         except TimeoutError as error:
             if timeout is None or not timeout.expired():
                 raise
-            problem = f"the step {self._step.name} has exceeded its timeout of {self._timeout_s:g} s"
-            raise TimeoutError(problem) from error
+            raise self._timeout_error() from error
+
+    def _timeout_error(self) -> TimeoutError:
+        return TimeoutError(f"the step {self._step.name} has exceeded its timeout of {self._timeout_s:g} s")
 
     def _confirm_attempt(self) -> Steps[pb.StepResult | None]:
         """A lookup fails if the attempt has ended during a pause."""
@@ -399,7 +430,9 @@ class _Call:
     def _find_key(self, key: bytes, *, is_async: bool) -> Steps[pb.StepResult | None]:
         stored = yield from self._runs.stored.get(key)
         if stored is None and self._runs.transaction is not None:
-            return (yield from self._find_with_writes(key, is_async=is_async))
+            stored = yield from self._find_with_writes(key, is_async=is_async)
+        if stored is not None:
+            self._runs.replayed.add(key)
         return stored
 
     def _find_with_writes(self, key: bytes, *, is_async: bool) -> Steps[pb.StepResult | None]:
@@ -467,7 +500,15 @@ class _Call:
 
     def _put(self, result: pb.StepResult) -> Steps[pb.StepResult | None]:
         """Returns the result of a concurrent call, if that was first."""
-        existed = yield from self._runs.stored.put(self._run.key, self._step.name, result)
+        try:
+            existed = yield from self._runs.stored.put(self._run.key, self._step.name, result)
+        except Invalid as error:
+            if self._job is None or not self._job.key_reads.excuses(error):
+                raise
+            warn_once(
+                f"a job has no room for the result of {self._step.name}, so a retry runs the step again"
+            )
+            return None
         self._note_finished(is_replayed=False)
         return (yield from self._runs.stored.get(self._run.key)) if existed else None
 

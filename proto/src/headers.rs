@@ -21,6 +21,8 @@ pub const REPEAT: &str = "x-snakepit-repeat";
 pub const CONSISTENCY: &str = "x-snakepit-consistency";
 /// `no` on reads that shall not extend the life of their session, such as a search over many sessions.
 pub const USE: &str = "x-snakepit-use";
+/// `earlier` on the requests of a client that a job without safe defaults has opened. It grants no rights.
+pub const DEFAULTS: &str = "x-snakepit-defaults";
 /// `all` on requests of a job that may use any session. Only the workers that a node has started can send it.
 pub const SESSIONS: &str = "x-snakepit-sessions";
 /// On responses: the log index of the state that they are based on.

@@ -39,15 +39,10 @@ async fn ping(cluster: &Cluster, id: u64, token: &str) -> Result<(), Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_renewal_inherits_the_lifetime_and_revokes_only_on_request() {
+async fn a_renewal_inherits_the_lifetime_and_can_revoke_at_once() {
     let cluster = Cluster::start(Spec::nodes(1).encrypted()).await;
     let first = cluster.token("add shop --for never");
     let second = cluster.token("renew shop");
-    let refused = cluster
-        .command(&["user", "renew", "shop"])
-        .output()
-        .unwrap();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("--revoke-old"));
     for token in [&first, &second] {
         ping(&cluster, 1, token).await.unwrap();
     }
@@ -62,6 +57,8 @@ async fn a_renewal_inherits_the_lifetime_and_revokes_only_on_request() {
     let (renewed, _) = cluster.succeed(&["user", "renew", "guest"]);
     let [added, renewed] = [added, renewed].map(|user| user["expires_ms"].as_u64().unwrap());
     assert!((added..added + 3_600_000).contains(&renewed));
+    let (_, notes) = cluster.succeed(&["user", "renew", "guest"]);
+    assert!(notes.contains("also revoked"), "{notes}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -223,7 +223,8 @@ async fn keys_stay_out_of_the_backup_and_a_rehearsal_needs_the_signing_key() {
     cluster.succeed(&["session", "create", "s"]);
     let node = cluster.node_ref(1);
     let (folder, settings) = (node.dir.join("backup"), node.settings());
-    let inside = folder.join("keys");
+    std::os::unix::fs::symlink(&folder, node.dir.join("link")).unwrap();
+    let inside = node.dir.join("link/keys");
     let (output, error) = cluster.run(&[
         "backup",
         text(&folder),
@@ -234,7 +235,7 @@ async fn keys_stay_out_of_the_backup_and_a_rehearsal_needs_the_signing_key() {
     ]);
     assert!(!output.status.success() && !inside.exists(), "{error}");
     assert!(error.contains("is inside the backup"), "{error}");
-    let keys = node.dir.join("key-backup");
+    let keys = folder.join("../key-backup");
     let with_keys = |flags: &[&str]| {
         let words = ["backup", text(&folder), "--keys", text(&keys)];
         cluster.run(&[&words, flags].concat())

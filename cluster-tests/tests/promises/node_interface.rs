@@ -23,7 +23,10 @@ fn settings_of_the_interface_stay() {
     let (printed, _) = output_of(snakepit(&["node", "--print-config", "--config"]).arg(&file));
 
     let (mut section, mut settings) = (String::new(), BTreeSet::new());
-    for line in printed.lines() {
+    for line in printed
+        .replace("# same_user_only", "same_user_only")
+        .lines()
+    {
         if line.starts_with('[') {
             section = line.trim_matches(['[', ']']).to_owned();
             if let Some((list, key)) = section.split_once('.') {

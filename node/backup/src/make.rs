@@ -61,9 +61,8 @@ impl BackupPlan<'_> {
                 Err(error)
             }
         };
-        let absolute = |path| std::path::absolute(path).unwrap_or_default();
         let keys = match self.keys.zip(settings) {
-            Some((dir, _)) if absolute(dir).starts_with(absolute(self.dir)) => Err(failed!(
+            Some((dir, _)) if is_inside(dir, self.dir) => Err(failed!(
                 "{} is inside the backup, so any copy of the backup could decrypt sealed values, even erased ones",
                 dir.display()
             )
@@ -243,6 +242,15 @@ async fn copy_base(client: &Client, store: Store, notes: Notes) -> Result<Option
         }
     });
     work.await?
+}
+
+/// Whether a path, which need not exist, leads into a directory, also through symbolic links.
+fn is_inside(path: &Path, dir: &Path) -> bool {
+    let path = std::path::absolute(path).unwrap_or_default();
+    let existing = path.ancestors().find_map(|it| it.canonicalize().ok());
+    existing
+        .zip(dir.canonicalize().ok())
+        .is_some_and(|(path, dir)| path.starts_with(dir))
 }
 
 /// A missing parent is the usual sign of a share that is not mounted.

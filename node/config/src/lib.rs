@@ -199,8 +199,12 @@ impl Settings {
         for (section, values) in &sections {
             let _ = writeln!(text, "\n[{section}]");
             for (name, value) in values.as_table().into_iter().flatten() {
-                let source = self.source(&format!("{section}.{name}"));
-                let _ = writeln!(text, "{name} = {value} # {source}");
+                let key = format!("{section}.{name}");
+                // In a saved file, this value would be explicit, and so change principals.
+                if key == dependent::SAME_USER_ONLY && self.is_same_user_implied {
+                    text += "# ";
+                }
+                let _ = writeln!(text, "{name} = {value} # {}", self.source(&key));
             }
         }
         Ok(text)

@@ -70,6 +70,8 @@ fn a_keyless_node_serves_only_its_user_but_keeps_its_principals() {
         let settings = load(&format!("{MINIMAL}{line}"), &[], Flags::default()).unwrap();
         let actual = (settings.node.same_user_only, settings.verifies_local_user());
         assert_eq!(actual, expected, "{line}");
+        let saved = load(&settings.render().unwrap(), &[], Flags::default()).unwrap();
+        assert_eq!(saved.verifies_local_user(), expected.1, "{line}");
     }
 }
 

@@ -1,6 +1,6 @@
 """Measure listings, memory and a restart of one node while the number of sessions grows.
 
-Each session has no TTL and one variable. Each figure is one run, except for the median of the requests.
+Each session has metadata and no TTL, and every tenth has a variable. Each figure is one run, except for the median of the requests.
 """
 
 from __future__ import annotations
@@ -47,7 +47,8 @@ async def grow(cluster: LocalCluster, numbers: range) -> None:
         async def create(share: range) -> None:
             for number in share:
                 session = await client.create_session(session_id(number), metadata={"team": "support"})
-                await session.put("status", "open")
+                if number % 10 == 0:
+                    await session.put("status", "open")
 
         await asyncio.gather(*(create(numbers[first::WRITERS]) for first in range(WRITERS)))
 
@@ -62,7 +63,7 @@ def time_ms(action: Callable[[], object]) -> float:
 def use(client: Client, number: int) -> None:
     """Create a session, write to it, read an old one, and delete the new one."""
     session = client.create_session("new")
-    session["status"] = client.session(session_id(number))["status"]
+    session["status"] = client.session(session_id(number - number % 10))["status"]
     session.delete_session()
 
 

@@ -155,25 +155,18 @@ async fn renew(
         name,
         ..Default::default()
     };
-    if revoke_old {
-        // A user has two tokens, so an expired one between the old and the new token leaves no room for the old one.
-        new_access(&client, request.clone(), 1).await?;
-    } else if let Some(&end_ms) = user
-        .tokens_expire_ms
-        .get(1)
-        .filter(|end_ms| **end_ms > now_ms)
-    {
-        return Err(failed!(
-            "user {} already has two valid tokens, and a third would cut off the clients that use the older one",
-            user.name
-        )
-        .hint(format!(
-            "renew after {}, or revoke both tokens with --revoke-old",
-            time(end_ms)
-        )));
-    }
     let lifetime_ms = lifetime_ms.unwrap_or_else(|| inherited_lifetime_ms(&user, now_ms));
-    print_connection_string(context, request, lifetime_ms).await
+    if revoke_old {
+        // A user has two tokens, so one that nobody learns leaves no room for the old one.
+        new_access(&client, request.clone(), lifetime_ms).await?;
+    }
+    print_connection_string(context, request, lifetime_ms).await?;
+    if !revoke_old && user.tokens_expire_ms.get(1).is_some_and(|ms| *ms > now_ms) {
+        note!(
+            "warning: this renewal has also revoked the token before the previous one, which was still valid; clients and workers that use it are cut off, and their running jobs are interrupted"
+        );
+    }
+    Ok(())
 }
 
 /// The lifetime of a user's newest token; 0 if it never expires.

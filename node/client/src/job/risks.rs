@@ -29,7 +29,7 @@ pub fn describe_risks(risks: &[RetryRisk]) -> String {
 pub fn risky_retry_refusal(id: &str, risks: &[RetryRisk]) -> String {
     let hint = match refuses_retry(risks, true) {
         true => {
-            "retry its failed children first, with force if that is harmless; a parent's force doesn't extend to them"
+            "retry those children first, with force if that is harmless; a parent's force doesn't extend to them"
         }
         false => {
             "check with `snakepit job show` that this is harmless, and then retry it with --force, or with the option force in a program"

@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::json::any_to_json;
 use crate::{CallAnswer, ClientError, clock};
 
-const RETRY: &str = "resubmit it with `snakepit job retry --skip-risky`";
+const RETRY: &str = "resubmit it with `snakepit job retry`";
 /// A wait without a deadline is stored as due after `limits.ttl_max_ms`, which is 100 years by default.
 const NEVER_MS: u64 = 99 * 365 * 24 * 3_600_000;
 

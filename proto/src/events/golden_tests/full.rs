@@ -467,13 +467,22 @@ fn add_user_events(log: &mut Log) {
     log.add("", "", removed, Some(Answer::Done { existed: true }));
 }
 
-/// The latest events about attempts, steps and entries again, with the fields of version 18.
+/// Events about attempts, steps and entries, with the fields of version 18.
 fn add_job_marks(log: &mut Log) {
-    for kind in ["JobStarted", "JobStepStored", "JobEntryRecorded"] {
+    log.add("marked", "marked", created(), None);
+    let until_start = super::jobs::events(log.events.len() as u64 + 1)
+        .into_iter()
+        .take(3);
+    for (_, _, mut payload, _) in until_start {
+        if let Payload::JobStarted(body) = &mut payload {
+            body.safe_defaults = true;
+        }
+        log.add("marked", "marked", payload, None);
+    }
+    for kind in ["JobStepStored", "JobEntryRecorded"] {
         let mut payloads = log.events.iter().map(|(_, event)| &event.payload);
         let mut payload = payloads.rfind(|it| it.name() == kind).unwrap().clone();
         match &mut payload {
-            Payload::JobStarted(body) => body.safe_defaults = true,
             Payload::JobStepStored(body) => {
                 (body.variable, body.by, body.event) = ("paid".into(), "staff-*".into(), 4);
             }

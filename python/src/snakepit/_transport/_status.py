@@ -123,7 +123,7 @@ def is_resumable(error: errors.SnakepitError) -> bool:
 def error_to_report(
     earlier: errors.SnakepitError | None, latest: errors.SnakepitError | None
 ) -> errors.SnakepitError | None:
-    """Which of two failures to reopen a stream explains more. A node's answer outranks a failure to connect."""
+    """Choose between two failures to reopen a stream. A node's answer outranks a failure to connect."""
     if latest is None or (earlier is not None and _wording.was_not_connected(latest.message)):
         return earlier
     return latest

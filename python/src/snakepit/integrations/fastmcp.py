@@ -156,8 +156,9 @@ def _move_program(scope: Scope) -> Steps[None]:
         holder = Scope(program.value)
         texts = yield from _parts.read(holder, (yield from read_list(holder, _VALUE, 0)))
     if texts:
-        lifetime = program.expires_at and program.expires_at - datetime.now(UTC)
-        yield from _put(scope, old, texts[0], None if lifetime is None else lifetime.total_seconds())
+        end = program.expires_at
+        ttl_s = None if end is None else (end - datetime.now(UTC)).total_seconds()
+        yield from _put(scope, old, texts[0], ttl_s)
     yield programs.delete(Scope(), scope.id)
     for info in (yield from all_sessions(f"{scope.id}/*")):
         if info.id.rpartition("/")[0] == scope.id:

@@ -124,7 +124,7 @@ def put(
     name: str, definition: Mapping[str, Any], *, expected_version: int, create_only: bool, allow_secrets: bool
 ) -> Call[int]:
     """Create a pool, or replace its definition."""
-    env = definition.get("env") if isinstance(definition, Mapping) and not allow_secrets else None
+    env = None if allow_secrets else definition.get("env")
     for variable in env if isinstance(env, Mapping) else ():
         if _SECRET_WORDS.intersection(str(variable).upper().split("_")):
             raise Invalid(

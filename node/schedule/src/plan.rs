@@ -10,9 +10,9 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use snakepit_machine::types::ANY;
 use snakepit_machine::{
-    Body, ChangeAction, Commit, CommitJobs, JobRow, JobRows as _, PoolRow, Replace, Rows,
-    RowsError, RowsExt as _, SERIAL_GUESS, SeenVariable, SessionRow, SubmitJob, TouchSession,
-    Value, VariableChange,
+    Body, ChangeAction, Commit, CommitJobs, EARLIER_WORKERS, JobRow, JobRows as _, PoolRow,
+    Replace, Rows, RowsError, RowsExt as _, SERIAL_GUESS, SeenVariable, SessionRow, SubmitJob,
+    TouchSession, Value, VariableChange,
 };
 
 use crate::cron;
@@ -50,12 +50,14 @@ impl From<Body> for Planned {
 }
 
 /// Returns the commands to propose as [`session::principal`]. They are independent, and a rejected one needs no handling
-/// but the next plan. `is_serial` says whether a tool is serial, if any worker has it.
+/// but the next plan. `is_serial` says whether a tool is serial, if any worker has it. `has_earlier_workers` says
+/// whether its runs get the mark [`EARLIER_WORKERS`].
 pub fn plan(
     rows: &dyn Rows,
     pool: &PoolRow,
     tick: Tick<'_>,
     is_serial: &dyn Fn(&str) -> Option<bool>,
+    has_earlier_workers: &dyn Fn(&str) -> bool,
 ) -> Result<Vec<Planned>, RowsError> {
     let declaration = Declaration::read(&pool.definition_json);
     let needs_session = !declaration.schedules.is_empty();
@@ -81,6 +83,7 @@ pub fn plan(
         session: &session,
         now_ms: tick.now_ms,
         is_serial,
+        has_earlier_workers,
     };
     let (mut commands, restarting) = planner.reconcile(&schedules)?;
     for (name, schedule) in &schedules {
@@ -140,6 +143,7 @@ struct Planner<'a> {
     session: &'a SessionRow,
     now_ms: u64,
     is_serial: &'a dyn Fn(&str) -> Option<bool>,
+    has_earlier_workers: &'a dyn Fn(&str) -> bool,
 }
 
 impl Planner<'_> {
@@ -313,9 +317,11 @@ impl Planner<'_> {
         let name = format!("{name}-{}", due.strftime("%Y%m%dT%H%M"));
         let key = run_key(self.session, &name);
         let is_serial = (self.is_serial)(&schedule.tool);
-        let guess = is_serial
-            .is_none()
-            .then(|| (SERIAL_GUESS.to_owned(), String::new()));
+        let marks = [
+            is_serial.is_none().then_some(SERIAL_GUESS),
+            (self.has_earlier_workers)(&schedule.tool).then_some(EARLIER_WORKERS),
+        ];
+        let marks = marks.into_iter().flatten();
         Ok(SubmitJob {
             // A client's job with this name must not stand in for the run.
             replace: match self.rows.job(&self.session.id, &name)? {
@@ -328,7 +334,7 @@ impl Planner<'_> {
             digest: blake3::hash(key.as_bytes()).as_bytes().to_vec(),
             key,
             serial: is_serial != Some(false),
-            metadata: guess.into_iter().collect(),
+            metadata: marks.map(|key| (key.to_owned(), String::new())).collect(),
             start_ms: due_ms,
             ..SubmitJob::default()
         })

@@ -87,10 +87,8 @@ impl Cluster {
             seed: "later",
         };
         let pool = self.rows.pool("shop").unwrap().unwrap();
-        plan(&self.rows, &pool, tick, &|tool| {
-            (tool != "unknown").then_some(tool == "serial")
-        })
-        .unwrap()
+        let is_serial = |tool: &str| (tool != "unknown").then_some(tool == "serial");
+        plan(&self.rows, &pool, tick, &is_serial, &|tool| tool == "old").unwrap()
     }
 
     /// Lets time pass, and then ticks until nothing changes. Returns the names of the new runs, without the first day's date.
@@ -560,4 +558,13 @@ fn invalid_settings_are_explained() {
         )
     };
     assert_eq!((many(100).len(), many(101).len()), (0, 1));
+}
+
+#[test]
+fn a_run_is_marked_if_earlier_workers_serve_its_tool() {
+    let mut cluster = Cluster::with(&[HOURLY, ("b", "old", "0 * * * *")]);
+    cluster.after(60);
+    let runs = cluster.submitted.iter();
+    let marks = runs.map(|run| (&*run.tool, run.metadata.contains_key(EARLIER_WORKERS)));
+    assert_eq!(Vec::from_iter(marks), [("pay", false), ("old", true)]);
 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
@@ -40,6 +41,13 @@ def flaky() -> Iterator[Any]:
 def broken() -> Iterator[int]:
     yield current_job().attempt
     raise ConnectionError("no luck")
+
+
+@durable
+def endless() -> Iterator[int]:
+    while True:
+        yield 1
+        time.sleep(0.05)
 
 
 @durable

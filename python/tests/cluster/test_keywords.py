@@ -19,7 +19,7 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from tests.cluster import keyword_tools
 from tests.support import surfaces
 from tests.support.real_nodes import local_cluster, needs_nodes
-from tests.support.waiting import WAIT_S
+from tests.support.waiting import WAIT_S, wait_until
 
 pytestmark = needs_nodes
 
@@ -159,6 +159,39 @@ def test_a_client_that_cannot_follow_jobs_gets_chunks(node: LocalCluster) -> Non
     # The retry can begin before the first item is read, but items of two attempts never mix.
     assert received in ([1], [2])
     assert ("runs again" if received == [1] else "no luck") in str(raised.value.details())
+
+
+def test_a_job_ends_with_a_client_that_cannot_return_to_it(node: LocalCluster) -> None:
+    with node.connect(timeout_s=WAIT_S) as client, grpc.insecure_channel(node.endpoints[0]) as channel:
+        method = channel.unary_stream(
+            "/snakepit.bridge.BridgeService/ExecuteStreamingTool",
+            pb.ExecuteToolRequest.SerializeToString,
+            pb.ToolChunk.FromString,
+        )
+
+        def start(session_id: str, **metadata: str) -> Any:
+            client.create_session(session_id)
+            request = pb.ExecuteToolRequest(tool_name="endless", session_id=session_id, metadata=metadata)
+            return method(request, WAIT_S)
+
+        def states(session_id: str) -> list[str]:
+            return [job.state for job in client.session(session_id).jobs()]
+
+        chunks = start("left")
+        next(chunks)
+        chunks.cancel()
+        wait_until(lambda: states("left") == ["cancelled"])
+
+        with pytest.raises(grpc.RpcError) as raised:
+            list(start("late", timeout_ms="500"))
+        assert raised.value.code() == grpc.StatusCode.DEADLINE_EXCEEDED
+        wait_until(lambda: states("late") == ["cancelled"])
+
+        with pytest.raises(grpc.RpcError, match="continues"):
+            list(start("keyed", timeout_ms="500", idempotency_key="k"))
+        [job] = client.session("keyed").jobs()
+        assert job.state in ("ready", "running")
+        client.job(job.id).cancel()
 
 
 def test_a_constraint_that_the_type_does_not_check_is_refused(session: Any) -> None:

@@ -44,6 +44,10 @@ def order(session: Session) -> str:
 @tool
 def order_atomically(session: Transaction) -> None:
     session.submit("send", job_name=__name__)
+
+@tool
+def resend(session: Session, extra: dict) -> str:
+    return session.submit("send", job_name="again", **extra).id
 """
 _TEMPLATE = Path(__file__).parents[3] / "node/cli/src/commands/generate/templates/tools.py"
 
@@ -96,7 +100,7 @@ def test_only_another_adapter_is_refused(cluster: LocalCluster, client: Client, 
     add(cluster, folder, "shop").check_returncode()
     refused = add(cluster, folder, "billing")
     assert refused.returncode == 1
-    assert "the pool shop also has the tools order, order_atomically, send, user" in refused.stderr
+    assert "the pool shop also has the tools order, order_atomically, resend, send, user" in refused.stderr
     assert [pool.name for pool in client.pools()] == ["shop"]
     add(cluster, folder, "more", "--set", "adapter=shop").check_returncode()
     assert client.call("send").value == "shop"
@@ -127,3 +131,26 @@ def test_callers_must_choose_but_tools_mean_their_own_pool(
 
     blocker.cancel()
     assert stored.result() in ("shop", "billing")
+
+
+def test_an_overlap_changes_no_repeated_request(cluster: LocalCluster, client: Client, folder: Path) -> None:
+    add(cluster, folder, "shop").check_returncode()
+    session = client.create_session("repeats")
+
+    def send_all() -> list[object]:
+        calls = [client.call(tool, session, idempotency_key=tool) for tool in ("user", "send")]
+        named = session.submit("send", job_name="named")
+        again = client.call("resend", session, pool="shop", extra={})
+        return [*(call.recorded for call in calls), named.id, again.value]
+
+    first = send_all()
+    add(cluster, folder, "billing", "--force").check_returncode()
+    assert send_all() == [True, True, *first[2:]]
+    for tool in ("user", "send"):
+        with pytest.raises(errors.Refused, match="ambiguous"):
+            client.call(tool, session, idempotency_key="new")
+
+    client.call("resend", session, pool="billing", extra={"replace_job": True})
+    assert session.job("again").result() == "billing"
+    with pytest.raises(errors.SnakepitError, match="colour"):
+        client.call("resend", session, pool="billing", extra={"replace_job": True, "colour": 1})

@@ -225,7 +225,9 @@ def test_a_dry_run_predicts_the_deploy(deployer: Deployer) -> None:
         deployer.ask("deploy", project, "--set", "size=2")
         assert len(deployer.ask("worker", "ls", "--pool", "app")) >= 2
         twin = V1 | {"pyproject.toml": str(V1["pyproject.toml"]).replace('"app"', '"twin"')}
-        assert "the pool app also has the tools about, atomic, plain" in fails(deployer.begin(twin))
+        refusal = fails(deployer.begin(twin))
+        assert "the pool app also has the tools about, atomic, plain" in refusal
+        assert "--force also turns off the protection of open jobs" in refusal
         assert "stopped by --strict" in fails(deployer.begin(twin, "--force", "--strict"))
         assert "must now name a pool" in " ".join(succeeds(deployer.begin(twin, "--force"))["warnings"])
         assert "ambiguous" in fails(deployer.start("call", "about"))

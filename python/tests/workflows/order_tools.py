@@ -59,8 +59,11 @@ def payout(session: Session):
 
 
 @workflow
-def parent(session: Session, tool: str, target: str, pause: float = 0, awaits: bool = True):
-    child = connect().session(target).submit(tool, job_name="child", delay_s=pause)
+def parent(
+    session: Session, tool: str, target: str, pause: float = 0, awaits: bool = True, name: str = "child"
+):
+    options = {"job_name": name} if name else {}
+    child = connect().session(target).submit(tool, delay_s=pause, **options)
     return child.result() if awaits else sleep(DAY)
 
 

@@ -100,11 +100,31 @@ def test_a_rerun_does_not_revive_a_child_that_was_compensated(shop: Shop) -> Non
         parent.retry(from_step=2, force=True)
 
 
-def test_a_cancelled_parent_gets_back_the_child_that_was_cancelled_with_it(shop: Shop) -> None:
+@pytest.mark.parametrize("is_bulk", [False, True])
+def test_a_child_that_was_cancelled_with_its_parent_returns_with_its_delay(shop: Shop, is_bulk: bool) -> None:
     parent = shop.submit("postponing", "a")
     assert shop.settle() == {"waiting": 2}
     parent.cancel()
     assert shop.settle() == {"cancelled": 2}
+    if is_bulk:
+        shop.client.retry_jobs(session=shop.session, state="cancelled", force=True)
+    else:
+        parent.retry()
+    assert shop.settle() == {"waiting": 2}
+    assert shop.session.job("a.0").status().attempt == 0
+
+
+def test_a_child_that_was_cancelled_on_purpose_needs_its_own_retry(shop: Shop) -> None:
+    parent = shop.submit("postponing", "a")
+    shop.settle()
+    shop.session.job("a.0").cancel()
+    shop.settle()
+    wait_until(lambda: parent.status().state == "failed")
+    with pytest.raises(Refused, match="cancelled on purpose"):
+        parent.retry(force=True)
+    assert shop.settle() == {"failed": 1, "cancelled": 1}
+
+    shop.session.job("a.0").retry()
     parent.retry().result(WAIT_S)
     assert shop.done("ship") == ["a.0"]
 

@@ -75,6 +75,17 @@ def test_each_order_needs_its_own_payment(shop, tool):
 
 
 @both_kinds
+def test_a_deleted_payment_is_not_consumed_again(shop, tool):
+    shop.session["paid"] = 1
+    assert shop.session.submit(tool).result() == 1
+    del shop.session["paid"]
+    second = shop.session.submit(tool)
+    assert shop.settle() == {"succeeded": 1, "waiting": 1}
+    shop.session["paid"] = 2
+    assert second.result() == 2
+
+
+@both_kinds
 def test_only_consumed_writes_are_skipped(shop, tool):
     for payer, amount in [("ann", 1), ("bob", 2), ("ann", 3), ("cy", 4)]:
         shop.session.with_options(principal=payer)["paid"] = amount
@@ -125,9 +136,10 @@ def awaiting(shop, target, **arguments):
 )
 def test_a_cancel_reaches_awaited_children(shop, other, is_remote, arguments, states):
     target = other if is_remote else shop
-    awaiting(shop, target, **arguments).cancel()
+    awaiting(shop, target, name="" if is_remote else "child", **arguments).cancel()
     target.settle()
-    assert {name: target.session.job(name).status().state for name in states} == states
+    children = (job for job in target.session.jobs() if job.tool != "parent")
+    assert {"child" if job.tool == arguments["tool"] else job.name: job.state for job in children} == states
     assert target.session.get("refunded", False) == (arguments["tool"] == "payout")
 
 
@@ -148,6 +160,13 @@ def test_a_child_carries_on(shop, reason):
     assert session.job("child").status().state == "waiting"
 
 
+def test_a_named_child_in_another_session_may_be_shared(shop, other):
+    first = awaiting(shop, other, tool="invoice", pause=DAY)
+    awaiting(neighbour(shop, "second"), other, tool="invoice", pause=DAY)
+    first.cancel()
+    assert other.settle() == {"waiting": 1}
+
+
 def test_children_that_wait_for_each_other_are_cancelled_together(shop):
     job = shop.session.submit("pipeline")
     shop.settle()
@@ -156,6 +175,6 @@ def test_children_that_wait_for_each_other_are_cancelled_together(shop):
 
 
 def test_deleting_a_session_reaches_children_in_other_sessions(shop, other):
-    awaiting(shop, other, tool="invoice", pause=DAY)
+    awaiting(shop, other, tool="invoice", pause=DAY, name="")
     shop.session.delete_session()
-    wait_until(lambda: other.session.job("child").status().state == "cancelled")
+    wait_until(lambda: other.settle() == {"cancelled": 1})

@@ -1,15 +1,21 @@
 //! Remembers which writes jobs have consumed with `wait_for`, so that later jobs can skip them without reading events.
 //!
 //! Each consumed write has a row, and links to the previous one that a wait with the same glob has consumed. A wait takes
-//! the oldest write first, so one row in that chain stands for all earlier writes that match the glob.
+//! the oldest write first, so one row in that chain stands for all earlier writes that match the glob. The run of a
+//! schedule skips what was written before its due time, so its writes are in no chain.
 
 use std::collections::BTreeMap;
 
 use crate::rows::read;
-use crate::{ConsumedSignal, Event, JobRows as _, Row, RowKey, Rows, RowsError, RowsMut};
+use crate::{
+    ConsumedSignal, Event, JobRow, JobRows as _, Row, RowKey, RowPrefix, Rows, RowsError, RowsMut,
+};
 
 /// Maximum number of chains for one variable. Without its chain, a wait only takes longer to find the same write.
 const CHAINS_MAX: usize = 16;
+
+/// How the ids of the sessions begin in which declared schedules run.
+const SCHEDULES_PREFIX: &str = "schedules:";
 
 /// The writes of a variable that were consumed before a job's first submit.
 #[derive(Clone, Copy, Debug)]
@@ -59,12 +65,35 @@ impl EarlierSignals<'_> {
     }
 }
 
-/// The event ends a wait with the glob `by`, by consuming the write at this position.
+/// Whether a job is a cron job, or may be the run of a declared schedule.
+pub(crate) fn may_be_run(job: &JobRow) -> bool {
+    !job.cron.is_empty() || job.session_id.starts_with(SCHEDULES_PREFIX)
+}
+
+/// Deletes the rows of a deleted variable. No job needs them, because a wait only finds those of its writes that came after
+/// the job's submit.
+pub(crate) fn forget_consumptions(
+    rows: &mut dyn RowsMut,
+    session_id: &str,
+    variable: &str,
+) -> Result<(), RowsError> {
+    let heads = RowKey::ConsumedSignal(session_id.into(), variable.into(), 0);
+    if rows.keeps_jobs() && rows.get(&heads)?.is_some() {
+        rows.clear(RowPrefix::VariableSignals(
+            session_id.into(),
+            variable.into(),
+        ));
+    }
+    Ok(())
+}
+
+/// The event ends a wait with the glob `by`, by consuming the write at this position. `is_run` is [`may_be_run`].
 pub(crate) fn record_consumption(
     rows: &mut dyn RowsMut,
     event: &Event,
     (variable, by): (&str, &str),
     write: u64,
+    is_run: bool,
 ) -> Result<(), RowsError> {
     let (session_id, position) = (&*event.session_id, event.position);
     let earlier = EarlierSignals {
@@ -72,14 +101,21 @@ pub(crate) fn record_consumption(
         variable,
         before: position,
     };
-    if !(1..position).contains(&write) || earlier.contains(rows, write)? {
+    if !(1..position).contains(&write)
+        || earlier.contains(rows, write)?
+        || rows
+            .get(&RowKey::Variable(session_id.into(), variable.into()))?
+            .is_none()
+    {
         return Ok(());
     }
     let mut heads = earlier.heads(rows)?;
     let previous = heads.get(by).copied().unwrap_or(0);
     let signal = ConsumedSignal { position, previous };
     rows.put(earlier.key(write), Row::ConsumedSignal(signal));
-    heads.insert(by.to_owned(), previous.max(write));
+    if !is_run {
+        heads.insert(by.to_owned(), previous.max(write));
+    }
     if heads.len() > CHAINS_MAX {
         let oldest = heads.values().min().copied();
         heads.retain(|_, write| Some(*write) != oldest);

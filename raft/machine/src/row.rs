@@ -130,6 +130,8 @@ pub enum RowPrefix {
     JobSteps(String, u64),
     /// The consumed signals.
     ConsumedSignals(String),
+    /// The consumed signals of one variable, by its name.
+    VariableSignals(String, String),
 }
 
 impl RowPrefix {
@@ -154,6 +156,9 @@ impl RowPrefix {
             Self::ConsumedSignals(session_id) => {
                 RowKey::ConsumedSignal(session_id.clone(), String::new(), 0)
             }
+            Self::VariableSignals(session_id, name) => {
+                RowKey::ConsumedSignal(session_id.clone(), name.clone(), 0)
+            }
             Self::JobSteps(session_id, epoch) => {
                 RowKey::JobSteps(session_id.clone(), *epoch, String::new())
             }
@@ -170,7 +175,10 @@ impl RowPrefix {
             | (Self::EndedJobs(a), RowKey::EndedJob(b, _, _))
             | (Self::ConsumedSignals(a), RowKey::ConsumedSignal(b, _, _))
             | (Self::Lists(a), RowKey::Chunk(b, _, _)) => a == b,
-            (Self::List(a, name), RowKey::Chunk(b, key_name, _)) => a == b && name == key_name,
+            (Self::List(a, name), RowKey::Chunk(b, key_name, _))
+            | (Self::VariableSignals(a, name), RowKey::ConsumedSignal(b, key_name, _)) => {
+                a == b && name == key_name
+            }
             (Self::ListBefore(a, name, end), RowKey::Chunk(b, key_name, first)) => {
                 first < end && a == b && name == key_name
             }

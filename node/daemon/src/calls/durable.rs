@@ -123,7 +123,7 @@ impl Router {
         // Don't validate the arguments: bad ones fail in the tool, as in a direct call.
         let submits = self
             .catalog
-            .resolve_serial_flags_unvalidated(vec![submit], has_session)
+            .resolve_serial_flags_unvalidated(vec![submit], has_session, &context.origin.worker)
             .await?;
         // The caller goes on to wait for the job, so the leader must not delay this commit.
         let _demand = self.replica.group.applied_index().follow();

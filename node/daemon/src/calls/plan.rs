@@ -46,11 +46,31 @@ impl Router {
         mode: CallMode,
         context: &RequestContext,
     ) -> Result<CallPlan, Failure> {
-        if call.pool.is_empty() && !context.resumes_job && call.request.resume_call_id.is_empty() {
-            call.pool = self
-                .catalog
-                .choose_pool(call.tool(), &context.origin.worker)?;
+        if !call.pool.is_empty() || is_resumed(call) {
+            return self.plan_in_pool(call, mode, context).await;
         }
+        let choice = self
+            .catalog
+            .choose_pool(call.tool(), &context.origin.worker);
+        call.pool = choice.clone().unwrap_or_default();
+        let plan = self.plan_in_pool(call, mode, context).await?;
+        if matches!(plan, CallPlan::Job) {
+            // The submit chooses its pool again, and keeps that choice out of its digest.
+            call.pool.clear();
+        } else if let Err(ambiguity) = choice
+            && !(mode == CallMode::Unary && self.is_key_used(call).await?)
+        {
+            return Err(Failure::Refused(ambiguity));
+        }
+        Ok(plan)
+    }
+
+    async fn plan_in_pool(
+        &self,
+        call: &mut ToolCall,
+        mode: CallMode,
+        context: &RequestContext,
+    ) -> Result<CallPlan, Failure> {
         match mode {
             CallMode::Unary if context.resumes_job => return Ok(CallPlan::Job),
             CallMode::StreamOrJob if self.is_job_stream(call, context).await? => {

@@ -2,6 +2,8 @@
 //!
 //! A child that hasn't started is cancelled. A started workflow is stopped, so that its cleanup runs, and the cancel goes on
 //! to its own children. Any other started job finishes, because it couldn't clean up.
+//!
+//! A named child in another session carries on. Other workflows may have submitted the same name, and no row shows their polls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use snakepit_machine::{
 use snakepit_storage::{StateStore, StateView};
 
 use super::entry::{Entry, Kind, take_entry};
+use super::keys::looks_generated;
 use super::read::submit_event_at;
 use super::{Jobs, first_submit, parse_job_id};
 use crate::failure::Failure;
@@ -72,6 +75,7 @@ impl Jobs {
             let mut children = Vec::new();
             for id in awaited_ids(state, rows, &parent, key.as_deref())? {
                 if let Some(id) = parse_job_id(&id)
+                    && (id.session == parent.session_id || looks_generated(&id.name))
                     && let Some(row) = rows.open_job(&id.session, &id.name)?
                     && row.cron.is_empty()
                     && submit_event_at(state, row.submitted)?.metadata.get(PARENT)

@@ -109,6 +109,9 @@ impl Jobs {
         let mut risks = self.own_plan(context, child, 0, tools).await?.risks;
         // The parent's cancellation is what this retry undoes.
         if !was_cancelled_with(child, parent) {
+            if child.state() == JobState::Cancelled {
+                risks.push(risk(RISKY_CHILD, "", "it was cancelled on purpose".into()));
+            }
             risks.extend(self.parent_risk(context, child).await);
         }
         let (id, causes) = (child.id(), describe_risks(&risks));

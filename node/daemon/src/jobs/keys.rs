@@ -87,7 +87,7 @@ fn derive(
 }
 
 /// Whether a name looks like one that clients generate for unnamed jobs.
-fn looks_generated(name: &str) -> bool {
+pub(super) fn looks_generated(name: &str) -> bool {
     name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 

@@ -79,10 +79,7 @@ impl Jobs {
         let Keywords::Clash(name) = keywords else {
             return Ok(());
         };
-        let session_id = self.resolve_session(context, session_id).await?;
-        self.replica.catch_up_for(context).await?;
-        let stored = self.replica.state.rows().job(&session_id, &submit.name)?;
-        match stored.is_some() && !submit.replace {
+        match self.is_stored(context, session_id, submit).await? {
             true => Ok(()),
             false => Err(Failure::Invalid(clash_message(&submit.tool, name))),
         }

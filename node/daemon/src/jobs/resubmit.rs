@@ -7,9 +7,9 @@ use std::sync::Arc;
 use snakepit_client::risky_retry_refusal;
 use snakepit_keys::Key;
 use snakepit_machine::{
-    Body, CutJournal, ID_BYTES_MAX, JobPlace, JobRow, JobRows as _, JobState, Rejection,
-    RejectionKind, Replace, SERIAL_GUESS, SubmitJob, UnblockJob, WorkflowRow, check_job_name,
-    submit_digest,
+    Body, CancelWithChildren, CutJournal, ID_BYTES_MAX, JobPlace, JobRow, JobRows as _, JobState,
+    Rejection, RejectionKind, Replace, SERIAL_GUESS, SubmitJob, UnblockJob, WorkflowRow,
+    check_job_name, submit_digest,
 };
 use snakepit_proto::session::{RerunJobRequest, RetryPlan};
 use snakepit_schedule::{cron, current_tool, is_scheduled};
@@ -139,7 +139,7 @@ impl Jobs {
         tools: &dyn CurrentTools,
     ) -> Result<(), Failure> {
         for child in children.iter().rev() {
-            let submit = self.resubmission(context, child, tools).await?;
+            let submit = self.resubmission(context, child, true, tools).await?;
             let body = Body::CommitJobs(submit_command(&child.session_id, vec![submit]));
             // The request's id belongs to the parent's retry.
             match self.replica.propose_without_id(context, body).await {
@@ -195,7 +195,7 @@ impl Jobs {
         let Retry { job, cut, .. } = retry;
         let resubmit = match job.state().is_open() {
             true => None,
-            false => Some(self.resubmission(context, &job, tools).await?),
+            false => Some(self.resubmission(context, &job, false, tools).await?),
         };
         self.retry_children(context, &children, tools).await?;
         let (index, _) = match (cut, resubmit) {
@@ -224,11 +224,13 @@ impl Jobs {
         Ok(index)
     }
 
-    /// The submit that repeats an ended job.
+    /// The submit that repeats an ended job. It is due at once, but a child that ended or is retried with its parent
+    /// keeps the rest of its delay.
     async fn resubmission(
         &self,
         context: &RequestContext,
         job: &JobRow,
+        is_with_parent: bool,
         tools: &dyn CurrentTools,
     ) -> Result<SubmitJob, Failure> {
         let (replica, position) = (&self.replica, job.submitted);
@@ -249,6 +251,9 @@ impl Jobs {
             current_tool(&replica.state.rows(), job)?.filter(|tool| tools.has_renamed(job, tool));
         let now_ms = self.now_ms(context).await?;
         let is_due_run = submitted.due_ms <= now_ms && is_scheduled(&replica.state.rows(), job)?;
+        let reason = job.ending.as_ref().map(|ending| ending.reason.as_str());
+        let keeps_delay = submitted.due_ms > now_ms
+            && (is_with_parent || reason == Some(CancelWithChildren::CHILD_REASON));
         Ok(SubmitJob {
             name: submitted.name,
             replace: Replace::EndedAt(job.position),
@@ -265,7 +270,7 @@ impl Jobs {
             without_session: job.without_session,
             start_ms: match job.cron.as_str() {
                 // A run has no arguments, so only its due time says what to process.
-                "" if is_due_run => submitted.due_ms,
+                "" if is_due_run || keeps_delay => submitted.due_ms,
                 "" => 0,
                 text => cron::next_run_ms(text, now_ms).map_err(Failure::Invalid)?,
             },

@@ -39,7 +39,10 @@ pub(crate) const STREAMED_KEY: &str = "snakepit_streamed";
 /// A submit, and what depends on its tool.
 #[derive(Debug)]
 pub(crate) struct ResolvedSubmit {
+    /// As it was sent, because its digest must not depend on the pools that exist.
     pub submit: Submit,
+    /// The pool that the submit names or that was chosen for it, or else why its tool is ambiguous.
+    pub pool: Result<String, String>,
     pub serial: Serial,
     pub keywords: Keywords,
     /// See [`EARLIER_WORKERS`].
@@ -167,6 +170,11 @@ impl Jobs {
         }
         for resolved in &mut submits {
             let (submit, keywords) = (&resolved.submit, &mut resolved.keywords);
+            if let Err(ambiguity) = &resolved.pool
+                && !Box::pin(self.is_stored(context, session_id, submit)).await?
+            {
+                return Err(Failure::Refused(ambiguity.clone()));
+            }
             if *keywords != Keywords::Distinct {
                 Box::pin(self.check_keywords(context, session_id, submit, keywords)).await?;
             }
@@ -181,6 +189,28 @@ impl Jobs {
         let mut jobs = choose_digests(self, context, session_id, jobs).await?;
         self.derive_keys(context, session_id, &mut jobs).await?;
         Ok(jobs)
+    }
+
+    /// Whether a submit can't create a job, because it finds a stored one.
+    pub(super) async fn is_stored(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        submit: &Submit,
+    ) -> Result<bool, Failure> {
+        let (replica, session_id) = (
+            &self.replica,
+            self.resolve_session(context, session_id).await?,
+        );
+        if submit.replace {
+            return Ok(replica.stored_answer(context, &session_id).await?.is_some());
+        }
+        replica.catch_up_for(context).await?;
+        Ok(replica
+            .state
+            .rows()
+            .job(&session_id, &submit.name)?
+            .is_some())
     }
 
     /// Fails if a running job submits a job with its own name. That would either do nothing, or cancel the job before
@@ -274,6 +304,7 @@ impl Jobs {
         context: &RequestContext,
         ResolvedSubmit {
             mut submit,
+            pool,
             serial,
             keywords,
             has_earlier_workers,
@@ -359,7 +390,7 @@ impl Jobs {
                 text => cron::first_run_ms(text, now_ms).map_err(Failure::Invalid)?,
             },
             tool: submit.tool,
-            pool: submit.pool,
+            pool: pool.unwrap_or_default(),
             when_ended: submit.when_ended,
             cron: submit.cron,
             ..job

@@ -26,6 +26,7 @@ use super::{JobExecutor, is_workflow};
 use crate::failure::{Failure, invalid_data};
 use crate::jobs::keywords::{UNCHECKED_KEY, clash_message, find_clash};
 use crate::jobs::{REPLAY_METADATA_KEY, STREAMED_KEY};
+use crate::messages::outcome::LoggedOutcome;
 use crate::replica::events::{cached_event_at, event_at};
 use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
@@ -247,8 +248,12 @@ impl JobExecutor {
             tool.spec.is_some_and(ToolSpec::yields),
         );
         let parameters = tool.spec.iter().flat_map(|spec| &spec.parameters);
+        // A lost attempt may not have got as far as this check.
+        let may_be_unchecked = row.attempts <= 1
+            || (row.ending.as_ref())
+                .is_some_and(|it| it.call_outcome == LoggedOutcome::Lost.as_str());
         if request.metadata.remove(UNCHECKED_KEY).is_some()
-            && row.attempts <= 1
+            && may_be_unchecked
             && let Some(name) = tool.spec.and_then(|it| find_clash(it, &optional_arguments))
         {
             return Err(Rejection::invalid(clash_message(&row.tool, &name)).into());

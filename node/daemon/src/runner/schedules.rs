@@ -101,7 +101,9 @@ async fn plan_all(
                 seed,
             };
             let is_serial = |tool: &str| catalog.is_marked_serial(tool, &pool.name);
-            let planned = plan(rows, &pool, tick, &is_serial)?;
+            let has_earlier_workers =
+                |tool: &str| catalog.needs_earlier_workers_mark(tool, &pool.name);
+            let planned = plan(rows, &pool, tick, &is_serial, &has_earlier_workers)?;
             commands.extend(planned.into_iter().map(|it| (pool.name.clone(), it)));
             for it in overdue(rows, &pool, now_ms)? {
                 delays.insert([pool.name.clone(), it.schedule, it.tool], it.late_ms);

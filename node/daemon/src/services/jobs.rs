@@ -82,7 +82,8 @@ pub(crate) async fn commit_jobs(
                 true => Serial::Provisional,
                 false => Serial::No,
             };
-            let to_resolved = |submit| ResolvedSubmit {
+            let to_resolved = |submit: snakepit_proto::session::Submit| ResolvedSubmit {
+                pool: Ok(submit.pool.clone()),
                 submit,
                 serial,
                 keywords: Keywords::Distinct,

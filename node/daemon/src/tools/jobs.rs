@@ -31,26 +31,21 @@ const CLAIM_AGE_MAX_MS: u64 = 2_000;
 
 impl Catalog {
     /// Like [`Self::resolve_serial_flags_unvalidated`], but validates the arguments. Submits that name a pool skip this
-    /// check, so that a caller can be deployed before the tool it uses. `sender` is as in [`Self::choose_pool`].
+    /// check, so that a caller can be deployed before the tool it uses.
     pub(crate) async fn resolve_serial_flags(
         &self,
-        mut submits: Vec<Submit>,
+        submits: Vec<Submit>,
         has_session: bool,
         sender: &str,
     ) -> Result<Vec<ResolvedSubmit>, Failure> {
-        for submit in submits.iter_mut().filter(|submit| submit.pool.is_empty()) {
-            // A chosen pool would make an equal job look different, and `replace` would then cancel it.
-            let sender = if submit.replace { "" } else { sender };
-            submit.pool = self.choose_pool(&submit.tool, sender)?;
-        }
         let resolved = self
-            .resolve_serial_flags_unvalidated(submits, has_session)
+            .resolve_serial_flags_unvalidated(submits, has_session, sender)
             .await?;
         let mut parameters_by_tool = BTreeMap::new();
-        let submits = resolved.iter().map(|resolved| &resolved.submit);
-        for submit in submits.filter(|submit| submit.pool.is_empty()) {
+        for it in resolved.iter().filter(|it| it.submit.pool.is_empty()) {
+            let (submit, pool) = (&it.submit, it.pool.as_deref().unwrap_or_default());
             let versions = parameters_by_tool.entry(&submit.tool);
-            let versions = versions.or_insert_with(|| self.deployed_parameters(&submit.tool));
+            let versions = versions.or_insert_with(|| self.deployed_parameters(&submit.tool, pool));
             if let Err(failure) = arguments::check(submit, has_session, versions)
                 && !self.is_fleet_updating(&submit.tool)
             {
@@ -69,8 +64,8 @@ impl Catalog {
 
     /// The parameters of each deployed version of a tool. The result is empty if any version accepts arbitrary
     /// arguments.
-    fn deployed_parameters(&self, tool: &str) -> Vec<Parameters> {
-        let mut specs: Vec<_> = self.specs(tool, "").collect();
+    fn deployed_parameters(&self, tool: &str, pool: &str) -> Vec<Parameters> {
+        let mut specs: Vec<_> = self.specs(tool, pool).collect();
         specs.dedup();
         let versions = specs
             .iter()
@@ -78,29 +73,33 @@ impl Catalog {
         versions.collect::<Option<_>>().unwrap_or_default()
     }
 
-    /// Determines for each submit whether it is serial. Fails if its tool is unknown and no pool could still provide
-    /// it, or if its pool can't run jobs.
+    /// Determines each submit's pool, and whether it is serial. Fails if its tool is unknown and no pool could still
+    /// provide it, or if its pool can't run jobs. `sender` is as in [`Self::choose_pool`].
     pub(crate) async fn resolve_serial_flags_unvalidated(
         &self,
         submits: Vec<Submit>,
         has_session: bool,
+        sender: &str,
     ) -> Result<Vec<ResolvedSubmit>, Failure> {
         let deadline = Instant::now() + START_WAIT_MAX;
         let mut serial_by_tool_and_pool = BTreeMap::new();
         let mut resolved = Vec::with_capacity(submits.len());
         for submit in submits {
-            let key = (submit.tool.clone(), submit.pool.clone());
+            let choice = match submit.pool.as_str() {
+                "" => self.choose_pool(&submit.tool, sender),
+                named => Ok(named.to_owned()),
+            };
+            let pool = choice.as_deref().unwrap_or_default();
+            let key = (submit.tool.clone(), pool.to_owned());
             let serial = match serial_by_tool_and_pool.get(&key) {
                 Some(serial) => *serial,
-                None => {
-                    self.resolve_serial(&submit.tool, &submit.pool, deadline)
-                        .await?
-                }
+                None => self.resolve_serial(&submit.tool, pool, deadline).await?,
             };
             serial_by_tool_and_pool.insert(key, serial);
             resolved.push(ResolvedSubmit {
-                keywords: self.compare_keywords(&submit),
-                has_earlier_workers: self.has_earlier_workers(&submit.tool, &submit.pool),
+                keywords: self.compare_keywords(&submit, pool),
+                has_earlier_workers: self.needs_earlier_workers_mark(&submit.tool, pool),
+                pool: choice,
                 submit,
                 serial: if has_session { serial } else { Serial::No },
             });
@@ -109,7 +108,7 @@ impl Catalog {
     }
 
     /// Compares the options of a submit that were keywords with the parameters of each version of its tool.
-    fn compare_keywords(&self, submit: &Submit) -> Keywords {
+    fn compare_keywords(&self, submit: &Submit, pool: &str) -> Keywords {
         let options = &submit.parameters_if_declared;
         if options.keys().all(|name| is_shared(name)) {
             return Keywords::Distinct;
@@ -118,7 +117,7 @@ impl Catalog {
             let find = |provider: Provider<'_>| find_clash(provider.spec?, options);
             self.read_providers(&submit.tool, pool, find).collect()
         };
-        let clashes = clashes_in(&submit.pool, options);
+        let clashes = clashes_in(pool, options);
         if !clashes.is_empty() {
             let clash = clashes.into_iter().flatten().next();
             return clash.map_or(Keywords::Distinct, Keywords::Clash);

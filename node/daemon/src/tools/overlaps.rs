@@ -53,8 +53,9 @@ impl Overlaps {
 
 impl Catalog {
     /// The pool that a request without one must use, or an empty name if any pool with the tool will do. `sender` is the
-    /// label of the worker that sent the request, if any: a tool means its own project's tools.
-    pub(crate) fn choose_pool(&self, tool: &str, sender: &str) -> Result<String, Failure> {
+    /// label of the worker that sent the request, if any: a tool means its own project's tools. The error is the
+    /// reason to refuse new work.
+    pub(crate) fn choose_pool(&self, tool: &str, sender: &str) -> Result<String, String> {
         let mut providers = Vec::new();
         self.read_pools(|view| {
             if view.provider(tool).is_some_and(|it| it.spec.is_some()) {
@@ -74,10 +75,10 @@ impl Catalog {
             has_worker(view, worker).then(|| view.name().to_owned())
         });
         own.iter().find_map(|pool| pools.take(pool)).ok_or_else(|| {
-            Failure::Refused(format!(
+            format!(
                 "tool {tool} is ambiguous, because the pools {} have different code for it; hint: choose one with pool= or --pool, or rename the tool",
                 Vec::from_iter(pools).join(" and ")
-            ))
+            )
         })
     }
 

@@ -25,8 +25,11 @@ def find(jobs: _risks.Jobs, job: Stored, from_entry: int) -> tuple[list[Stored],
                 continue
             seen.add(child.id)
             # The parent's cancellation is what this retry undoes.
-            found = _risks.find(jobs, child, 0, checks_ancestors=not _was_cancelled_with(child, parent))
-            if causes := "; ".join(risk.message for risk in found):
+            is_undone = _was_cancelled_with(child, parent)
+            found = [risk.message for risk in _risks.find(jobs, child, 0, checks_ancestors=not is_undone)]
+            if child.shown.state == "cancelled" and not is_undone:
+                found.append("it was cancelled on purpose")
+            if causes := "; ".join(found):
                 message = f"its child {child.id} would have to run again, which is risky ({causes})"
                 risks.append(RetryRisk(kind=RISKY_CHILD, job=child.id, message=message))
             else:

@@ -40,6 +40,7 @@ from snakepit.worker._jobs._hazards import FAILED_STEP, WARNING
 
 NODE_ID: Final = 1
 OWN_SESSION: Final = f"{OWN_SESSIONS}local"
+_CANCELLED_WITH_PARENT: Final = "a workflow that awaited it was cancelled"
 _NAME_BYTES_MAX: Final = 128
 _NOT_IN_NAMES: Final = re.compile(r"[@\x00-\x1f\x7f-\x9f]")
 _RETRIES_MAX: Final = 1000
@@ -315,11 +316,13 @@ class Jobs:
             _check_can_retry(job, self._show(job).state)
         self._retry_children(job, start, cause, force=request.force)
         needs_cut = start or (job.is_open and job.seen is not None and job.journal.has_backoff())
-        job = job if job.is_open else self._resubmit(job, cause)
+        if job.is_open:
+            job.due_ms = self._now_ms
+        else:
+            job = self._resubmit(job, cause, keeps_delay=job.shown.reason == _CANCELLED_WITH_PARENT)
         if needs_cut:
             self._workflows.cut(job, start)
         job.shown.blocked = False
-        job.due_ms = self._now_ms
 
     def _retry_children(self, job: Stored, start: int, cause: pb.ChangeCause, *, force: bool) -> None:
         """Resubmit the children that a job's retry includes. Raises Refused if the retry is too risky."""
@@ -331,12 +334,13 @@ class Jobs:
         if error := refusal(job.id, [*risks, *_risks.find(self._jobs, job, start)], force=force):
             raise error
         for child in reversed(children):
-            self._resubmit(child, cause)
+            self._resubmit(child, cause, keeps_delay=True)
 
-    def _resubmit(self, job: Stored, cause: pb.ChangeCause) -> Stored:
+    def _resubmit(self, job: Stored, cause: pb.ChangeCause, *, keeps_delay: bool) -> Stored:
         session_id = job.shown.session_id
         awaited = [self._jobs[session_id, name] for name in job.submit.when_ended]
-        again = self._add(session_id, job.submit, cause, job.key, self._now_ms)
+        due_ms = max(self._now_ms, job.due_ms if keeps_delay and not job.shown.attempt else 0)
+        again = self._add(session_id, job.submit, cause, job.key, due_ms)
         again.awaited, again.steps = awaited, job.steps
         again.submitter = job.submitter
         again.parent, again.first_ended = job.parent, job.first_ended
@@ -352,7 +356,7 @@ class Jobs:
         )
         cancelled = [job.shown.name for job in jobs if self._cancel(job, reason)]
         for child in children:
-            self._stop(child, "a workflow that awaited it was cancelled")
+            self._stop(child, _CANCELLED_WITH_PARENT)
         return cancelled
 
     def _cancel(self, job: Stored, reason: str) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
 
@@ -152,7 +153,12 @@ class Workflows:
         while parents:
             parent = parents.pop()
             polled = (job_id.partition("@") for job_id in parent.journal.polled_jobs())
-            awaited = {self._jobs.get((session_id, name)) for name, _, session_id in polled}
+            # Other workflows may await a named child in another session.
+            awaited = {
+                self._jobs.get((session_id, name))
+                for name, _, session_id in polled
+                if session_id == parent.shown.session_id or re.fullmatch("[0-9a-fA-F]{32}", name)
+            }
             open_jobs = [job for job in awaited | self._joined(parent) if job is not None and job.is_open]
             for child in sorted(open_jobs, key=lambda job: -job.shown.position):
                 is_own = child.parent is not None and child.parent.first_submitted == parent.first_submitted

@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use super::Fold;
 use super::job::{note_deletion, wake_waiters};
+use crate::job_signals::forget_consumptions;
 use crate::{ListKey, RowKey, RowsError, RowsExt, Value, VariableRow, stored};
 
 pub(super) fn registered(
@@ -121,6 +122,7 @@ pub(super) fn deleted(fold: &mut Fold<'_>, name: &str) -> Result<(), RowsError> 
     }
     clear_items(fold, name, &deleted_row.value);
     note_deletion(fold)?;
+    forget_consumptions(fold.rows, &fold.event.session_id, name)?;
     let key = RowKey::Variable(fold.event.session_id.clone(), name.to_owned());
     fold.rows.delete(key);
     fold.record_use()

@@ -142,6 +142,11 @@ pub(super) fn consumed_of(id: &str) -> Key {
     KeyWriter::new(CONSUMED).text(id).last("")
 }
 
+/// The bytes with which the consumed signals of a variable begin.
+pub(super) fn consumed_of_variable(id: &str, variable: &str) -> Key {
+    KeyWriter::new(CONSUMED).text(id).text(variable).last("")
+}
+
 pub(super) fn safe_runs(submitted: u64) -> Key {
     KeyWriter::new(SAFE_RUNS).number(submitted).last("")
 }

@@ -223,6 +223,7 @@ pub(crate) fn row_prefix(prefix: &RowPrefix) -> Result<(RowColumn, Vec<u8>), Cod
         }
         RowPrefix::EndedJobs(id) => jobs::ended_of(id),
         RowPrefix::ConsumedSignals(id) => jobs::consumed_of(id),
+        RowPrefix::VariableSignals(id, variable) => jobs::consumed_of_variable(id, variable),
         RowPrefix::EndedJobEpoch(id, epoch) => jobs::ended(id, *epoch, ""),
         RowPrefix::JobSteps(id, epoch) => jobs::steps(id, *epoch, ""),
     })

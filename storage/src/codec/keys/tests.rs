@@ -146,6 +146,7 @@ proptest! {
         for prefix in [
             RowPrefix::EndedJobs(id.clone()),
             RowPrefix::ConsumedSignals(id.clone()),
+            RowPrefix::VariableSignals(id.clone(), id.clone()),
             RowPrefix::EndedJobEpoch(id.clone(), epoch),
             RowPrefix::JobSteps(id.clone(), epoch),
             RowPrefix::Programs(id.clone()),

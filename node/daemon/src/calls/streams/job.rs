@@ -74,7 +74,7 @@ impl Router {
         mut call: ToolCall,
         job_key: String,
         mut context: RequestContext,
-    ) -> Result<ResponseStream<JobUpdate>, Failure> {
+    ) -> Result<(JobId, ResponseStream<JobUpdate>), Failure> {
         if call.idempotency_key.is_empty() && !job_key.is_empty() {
             check_length(IDEMPOTENCY_KEY, &job_key, ID_BYTES_MAX)?;
             call.idempotency_key = job_key;
@@ -88,9 +88,10 @@ impl Router {
             .insert(STREAMED_KEY.into(), String::new());
         let submitted = self.submit_call(&mut call, &mut context).await?;
         let (arrays, deadline) = (context.arrays, call.deadline.map(Instant::from_std));
-        let job = FollowedJob::new(self.jobs.clone(), context, submitted.id);
+        let job = FollowedJob::new(self.jobs.clone(), context, submitted.id.clone());
         let job = job.submitted_at(submitted.index);
-        Ok(self.spawn_streamer(job, None, permit, arrays, Offset::default(), deadline))
+        let updates = self.spawn_streamer(job, None, permit, arrays, Offset::default(), deadline);
+        Ok((submitted.id, updates))
     }
 
     fn spawn_streamer(

@@ -1,34 +1,76 @@
 //! Presents a job's stream as ordinary chunks, for a client that can't follow jobs, such as Elixir's. Chunks can't be
 //! taken back, so the stream fails if the job restarts after its first item, or if items are missing.
+//!
+//! Without an idempotency key, such a client can't return to its job, so the job is cancelled when the client disconnects
+//! or its time is up.
+
+use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
 use snakepit_client::JobId;
 use snakepit_json::results::value_text;
+use snakepit_machine::{Principal, StopOutcome};
 use snakepit_pool::CallError;
 use snakepit_proto::bridge::ToolChunk;
 use snakepit_proto::session::{Job, JobItem, JobUpdate};
 use snakepit_proto::values::any_to_json;
+use tokio::sync::oneshot;
+use tonic::Code;
 
+use crate::calls::Router;
 use crate::failure::{ErrorKind, Failure};
 use crate::jobs::job_to_response;
 use crate::messages::convert::ResponseStream;
+use crate::tasks;
+
+/// Cancels a job when it is dropped, unless it has sent a message.
+type CancelGuard = oneshot::Sender<()>;
+
+impl Router {
+    /// A guard that cancels a job on behalf of its caller.
+    pub(super) fn cancel_on_drop(self: &Arc<Self>, id: JobId, caller: Principal) -> CancelGuard {
+        let (guard, disarmed) = oneshot::channel();
+        let router = self.clone();
+        tasks::spawn(async move {
+            if disarmed.await.is_err()
+                && let Err(failure) = Box::pin(router.cancel_job(&id, &caller)).await
+            {
+                tracing::warn!("cannot cancel job {id}, whose caller has left: {failure}");
+            }
+        });
+        guard
+    }
+
+    async fn cancel_job(&self, id: &JobId, caller: &Principal) -> Result<(), Failure> {
+        let context = self.replica.internal_context(caller)?;
+        let (names, is_workflow) = (vec![id.name.clone()], self.catalog.workflow_test());
+        let outcome = StopOutcome::Cancelled;
+        self.jobs
+            .cancel_jobs(&context, &id.session, names, 0, outcome, &is_workflow)
+            .await
+            .map(drop)
+    }
+}
 
 /// What the client has received so far.
 struct Progress {
     tool: String,
     job_id: String,
     has_items: bool,
+    guard: Option<CancelGuard>,
 }
 
 /// Converts the updates of a job of `tool`.
 pub(super) fn to_chunks(
     tool: String,
     updates: ResponseStream<JobUpdate>,
+    guard: Option<CancelGuard>,
 ) -> ResponseStream<ToolChunk> {
     let progress = Progress {
         tool,
         job_id: String::new(),
         has_items: false,
+        guard,
     };
     let batches = stream::unfold(Some((progress, updates)), |state| async move {
         let (mut progress, mut updates) = state?;
@@ -39,7 +81,18 @@ pub(super) fn to_chunks(
                     chunks.into_iter().map(Ok).collect(),
                     Some((progress, updates)),
                 ),
-                Err(status) => (vec![Err(status)], None),
+                Err(status)
+                    if status.code() == Code::DeadlineExceeded && progress.guard.is_some() =>
+                {
+                    // The job's own error would say that it goes on.
+                    let timeout = Failure::from(CallError::DeadlineExceeded { maybe: true });
+                    (vec![Err(timeout.into_status())], None)
+                }
+                Err(status) => {
+                    // The error names the job, so that the client can follow it.
+                    progress.disarm();
+                    (vec![Err(status)], None)
+                }
             },
         )
     });
@@ -47,6 +100,12 @@ pub(super) fn to_chunks(
 }
 
 impl Progress {
+    fn disarm(&mut self) {
+        if let Some(guard) = self.guard.take() {
+            let _ = guard.send(());
+        }
+    }
+
     fn convert(&mut self, update: JobUpdate) -> Result<Vec<ToolChunk>, Failure> {
         if !update.job_id.is_empty() {
             self.job_id = update.job_id;
@@ -58,6 +117,7 @@ impl Progress {
             return Err(self.interrupted("runs again, so its items so far are void"));
         }
         if let Some(job) = update.end {
+            self.disarm();
             return result_chunk(*job).map(Vec::from_iter);
         }
         self.has_items |= !update.items.is_empty();

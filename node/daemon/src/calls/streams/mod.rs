@@ -65,11 +65,14 @@ impl Router {
                 let expects_chunks = context.reads_json
                     && call.idempotency_key.is_empty()
                     && self.catalog.is_limited(&tool, &call.pool) == Some(false);
-                let updates = Box::pin(self.stream_as_job(call, job_key, context)).await?;
+                let has_key = !call.idempotency_key.is_empty() || !job_key.is_empty();
+                let principal = call.principal.clone();
+                let (id, updates) = Box::pin(self.stream_as_job(call, job_key, context)).await?;
                 if mode == CallMode::StreamOrJob && !expects_chunks {
                     return Ok(CallStream::Job(updates));
                 }
-                job_chunks::to_chunks(tool, updates)
+                let guard = (!has_key).then(|| self.cancel_on_drop(id, principal));
+                job_chunks::to_chunks(tool, updates, guard)
             }
             CallPlan::Direct { .. } if is_resumed(&call) => self.resume(call).await?,
             CallPlan::Direct { journal, .. } => match journal {

@@ -222,7 +222,14 @@ impl Installer {
         let overlaps = self.checker.catalog.new_overlaps(&source, tools);
         let problem = reported(DEPLOY_ERROR)
             .or_else(|| find_unrunnable(&schedules, tools))
-            .or_else(|| overlaps.refusal().filter(|_| !is_forced(&release.rollout)));
+            .or_else(|| {
+                let reason = overlaps
+                    .refusal()
+                    .filter(|_| !is_forced(&release.rollout))?;
+                Some(format!(
+                    "{reason}; --force also turns off the protection of open jobs"
+                ))
+            });
         if let Some(reason) = problem.filter(|_| !is_rollback) {
             let log = String::new();
             return Err(StartFailure { reason, log });

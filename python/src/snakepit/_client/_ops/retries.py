@@ -31,7 +31,7 @@ def refusal(job_id: str, risks: Sequence[pb.RetryRisk], *, force: bool) -> Refus
     """The error for a retry with these risks, if they prevent it."""
     if any(risk.kind == RISKY_CHILD for risk in risks):
         hint = (
-            "retry its failed children first, with force=True if that is harmless; "
+            "retry those children first, with force=True if that is harmless; "
             "a parent's force doesn't extend to them"
         )
     elif risks and not force:

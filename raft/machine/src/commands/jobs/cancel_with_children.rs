@@ -52,6 +52,9 @@ impl CommandBody for CancelWithChildren {
 }
 
 impl CancelWithChildren {
+    /// The reason of a child that is cancelled in this way.
+    pub const CHILD_REASON: &str = "a workflow that awaited it was cancelled";
+
     /// The commands for the children, given the rows after the cancel.
     pub(crate) fn stops(&self, rows: &dyn Rows) -> Result<Vec<StopJobs>, RowsError> {
         let mut stops = Vec::new();
@@ -64,7 +67,7 @@ impl CancelWithChildren {
                     session_id: child.session_id.clone(),
                     jobs: vec![child.job.clone()],
                     outcome: StopOutcome::Requested,
-                    reason: "a workflow that awaited it was cancelled".into(),
+                    reason: Self::CHILD_REASON.into(),
                     term: 0,
                 });
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Jobs, invalid_event};
 use crate::job_lookup::journal_page_key;
-use crate::job_signals::record_consumption;
+use crate::job_signals::{may_be_run, record_consumption};
 use crate::{JobRows as _, OPEN_EPOCH, Row, RowKey, RowsError, stored};
 
 impl Jobs<'_> {
@@ -14,15 +14,15 @@ impl Jobs<'_> {
     ) -> Result<(), RowsError> {
         let (event, name) = (self.event, &body.name);
         let session_id = &event.session_id;
-        if self.rows.open_job(session_id, name)?.is_none() {
-            return Err(invalid_event(event, "its job is not open"));
-        }
+        let job = self.rows.open_job(session_id, name)?;
+        let job = job.ok_or_else(|| invalid_event(event, "its job is not open"))?;
         let steps = self.rows.job_steps(session_id, OPEN_EPOCH, name)?;
         let mut steps = steps.unwrap_or_default();
         Arc::make_mut(&mut steps).insert(body.digest.clone(), event.position);
         let key = RowKey::JobSteps(session_id.clone(), OPEN_EPOCH, name.clone());
         self.rows.put(key, Row::JobSteps(steps));
-        record_consumption(self.rows, event, (&body.variable, &body.by), body.event)
+        let wait = (&*body.variable, &*body.by);
+        record_consumption(self.rows, event, wait, body.event, may_be_run(&job))
     }
 
     /// Move the steps or the journal of a job to another epoch. Without one, delete them.

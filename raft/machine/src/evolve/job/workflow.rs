@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{Fold, Jobs, invalid_event};
 use crate::job::JOURNAL_PAGE_ENTRIES;
 use crate::job_lookup::journal_page_key;
-use crate::job_signals::record_consumption;
+use crate::job_signals::{may_be_run, record_consumption};
 use crate::stored::{JobAnswered, JobEntryRecorded, WaitCondition};
 use crate::{
     EntryPhase, JobPlace, JobRows as _, OPEN_EPOCH, OpenWait, Row, RowKey, RowsError, WorkflowRow,
@@ -44,13 +44,21 @@ impl Jobs<'_> {
             self.rows.put(key, Row::LastDeletion(event.position));
         }
 
+        let is_run = entry.consumes_signal
+            && (self.rows.open_job(session_id, name)?).is_some_and(|job| may_be_run(&job));
         self.change_workflow(name, |jobs, workflow| {
             workflow.last_entry = event.position;
             workflow.retries.remove(&entry.start);
             if let Some(wait) = workflow.waits.remove(&entry.start) {
                 jobs.unwatch(name, workflow, &wait)?;
                 if let (true, [by]) = (entry.consumes_signal, &*wait.by) {
-                    record_consumption(jobs.rows, event, (&wait.variable, by), entry.event)?;
+                    record_consumption(
+                        jobs.rows,
+                        event,
+                        (&wait.variable, by),
+                        entry.event,
+                        is_run,
+                    )?;
                 }
             }
             match phase {

@@ -107,25 +107,9 @@ fn a_wait_skips_what_was_consumed_before_a_position_until_the_session_ends() {
     let mut machine = with_jobs(vec![job("a")]);
     let attempt = machine.start(T0, "a", ONCE);
     let mut consumptions = Vec::new();
-    for (digest, by) in [(1, "bank"), (2, "shop"), (3, "bank")] {
-        machine.accept(
-            T0,
-            Body::Commit(commit(vec![set_to("paid", int(digest.into()))])),
-        );
-        let write = machine.head().position;
-        let body = Body::PutSignalStep(PutSignalStep {
-            step: PutStep {
-                session_id: "s".into(),
-                step: "wait_for answered".into(),
-                digest: vec![digest; 32],
-                result: Vec::new(),
-            },
-            variable: "paid".into(),
-            by: by.into(),
-            position: write,
-        });
-        let effects = machine.step(T0, &from_call(&attempt, "", body));
-        effects.outcome.unwrap();
+    for by in ["bank", "shop", "bank"] {
+        let write = pay(&mut machine);
+        consume(&mut machine, &attempt, by, write);
         consumptions.push(write);
     }
     let [first, second, third] = consumptions[..] else {
@@ -156,6 +140,65 @@ fn a_wait_skips_what_was_consumed_before_a_position_until_the_session_ends() {
         snakepit_machine::Rows::get(&machine.rows, &key).unwrap(),
         None
     );
+}
+
+/// Sets the variable `paid`, and returns the position of that write.
+fn pay(machine: &mut Machine) -> u64 {
+    let amount = int(machine.head().position.cast_signed());
+    machine.accept(T0, Body::Commit(commit(vec![set_to("paid", amount)])));
+    machine.head().position
+}
+
+fn consume(machine: &mut Machine, attempt: &str, by: &str, write: u64) {
+    let body = Body::PutSignalStep(PutSignalStep {
+        step: PutStep {
+            session_id: "s".into(),
+            step: "wait_for answered".into(),
+            digest: write.to_le_bytes().repeat(4),
+            result: Vec::new(),
+        },
+        variable: "paid".into(),
+        by: by.into(),
+        position: write,
+    });
+    let effects = machine.step(T0, &from_call(attempt, "", body));
+    effects.outcome.unwrap();
+}
+
+#[test]
+fn a_deleted_variable_leaves_no_consumed_signals() {
+    let mut machine = with_jobs(vec![job("a")]);
+    let attempt = machine.start(T0, "a", ONCE);
+    let (first, second) = (pay(&mut machine), pay(&mut machine));
+    let has_row = |machine: &Machine, write| {
+        let key = RowKey::ConsumedSignal("s".into(), "paid".into(), write);
+        let row = snakepit_machine::Rows::get(&machine.rows, &key);
+        row.unwrap().is_some()
+    };
+    consume(&mut machine, &attempt, "*", first);
+    assert!(has_row(&machine, first));
+    machine.accept(T0, delete_variable("s", "paid"));
+    consume(&mut machine, &attempt, "*", second);
+    assert_eq!(
+        [0, first, second].map(|it| has_row(&machine, it)),
+        [false; 3]
+    );
+}
+
+#[test]
+fn the_signal_of_a_cron_run_stands_for_no_earlier_write() {
+    let mut machine = with_jobs(vec![nightly(1, T0)]);
+    let attempt = machine.start(T0, "a", ONCE);
+    let (first, second) = (pay(&mut machine), pay(&mut machine));
+    consume(&mut machine, &attempt, "*", second);
+    let earlier = EarlierSignals {
+        session_id: "s",
+        variable: "paid",
+        before: u64::MAX,
+    };
+    assert_eq!(earlier.skip(&machine.rows, "*", 0).unwrap(), 0);
+    let contains = |write| earlier.contains(&machine.rows, write).unwrap();
+    assert_eq!([first, second].map(contains), [false, true]);
 }
 
 #[test]

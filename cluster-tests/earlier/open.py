@@ -270,7 +270,9 @@ def lost(old: Any, new: Any, place: str = "") -> list[str]:
             for line in lost(*pair, f"{place}[{at}]")
         ]
     if place.endswith(".expires") and old and new and new >= old:
-        return []  # After an outage, sessions and programs get their whole time to live again.
+        return []  # An outage extends the deadlines of sessions and programs.
+    if place.startswith(("sessions.", "exports.")) and place.endswith(".revision") and new == old + 1:
+        return []  # The first read of a day records a use of the session.
     # In Python, 1, 1.0 and True are equal.
     is_same = type(old) is type(new) and old == new
     return [] if is_same else [f"{place} is {new!r:.200} instead of {old!r:.200}"]

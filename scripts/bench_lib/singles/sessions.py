@@ -1,6 +1,7 @@
 """Measure listings, memory and a restart of one node while the number of sessions grows.
 
-Each session has metadata and no TTL, and every tenth has a variable. Each figure is one run, except for the median of the requests.
+Each session has metadata and no TTL, and every tenth has a variable.
+Each figure is one run, except for the median of the requests.
 """
 
 from __future__ import annotations

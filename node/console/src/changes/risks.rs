@@ -32,7 +32,7 @@ pub(super) fn form(
     if refuses_retry(risks, true) {
         return vec![
             table,
-            Block::note("Retry its failed children first, and then this job."),
+            Block::note("Retry those children first, and then this job."),
         ];
     }
     let fields = fields

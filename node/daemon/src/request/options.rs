@@ -18,8 +18,6 @@ use crate::telemetry::trace::TraceContext;
 /// A request times out 10% before the caller's deadline, up to this margin. Otherwise the caller would give up first,
 /// and never learn whether the request took effect.
 const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(100);
-/// `earlier` on the requests of a client that a job without safe defaults has opened. It grants no rights.
-const DEFAULTS: &str = "x-snakepit-defaults";
 
 /// The values of the [`headers::CONSISTENCY`] header.
 const CONSISTENCIES: [(&str, Consistency); 3] = [
@@ -98,7 +96,9 @@ impl RequestOptions {
             request_id: id_header(headers, headers::REQUEST_ID)?,
             is_retry: matches!(retry.as_deref(), Some("yes" | "job")),
             resumes_job: retry.as_deref() == Some("job"),
-            has_earlier_defaults: headers.get(DEFAULTS).is_some_and(|it| it == "earlier"),
+            has_earlier_defaults: headers
+                .get(headers::DEFAULTS)
+                .is_some_and(|it| it == "earlier"),
             optimization_id: id_header(headers, headers::OPTIMIZATION_ID)?,
             timeout: grpc_timeout(headers)?.map(subtract_margin),
             consistency: enum_header(headers, headers::CONSISTENCY, &CONSISTENCIES)?,

@@ -101,8 +101,7 @@ async fn plan_all(
                 seed,
             };
             let is_serial = |tool: &str| catalog.is_marked_serial(tool, &pool.name);
-            let has_earlier_workers =
-                |tool: &str| catalog.needs_earlier_workers_mark(tool, &pool.name);
+            let has_earlier_workers = |tool: &str| catalog.has_earlier_workers(tool, &pool.name);
             let planned = plan(rows, &pool, tick, &is_serial, &has_earlier_workers)?;
             commands.extend(planned.into_iter().map(|it| (pool.name.clone(), it)));
             for it in overdue(rows, &pool, now_ms)? {

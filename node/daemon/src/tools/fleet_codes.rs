@@ -105,14 +105,6 @@ impl Catalog {
         matches!(self.collect_from(pool, read).iter().max(), Some((_, true)))
     }
 
-    /// Whether a new job gets the mark `EARLIER_WORKERS`. Nodes of 0.10.0 would pass that mark on to its tool.
-    pub(crate) fn needs_earlier_workers_mark(&self, tool: &str, pool: &str) -> bool {
-        // A single node has no such peers, and this job may be its first command under version 18.
-        self.has_earlier_workers(tool, pool)
-            && (self.replica.machine_version() >= snakepit_machine::SAFE_DEFAULTS_SINCE
-                || self.replica.group.status().members.len() == 1)
-    }
-
     /// Returns the connected versions, and those together with the ones that are expected back.
     fn update_fleet_codes(&self) -> (Codes, Codes) {
         let mut connected = Codes::new();

@@ -98,7 +98,7 @@ impl Catalog {
             serial_by_tool_and_pool.insert(key, serial);
             resolved.push(ResolvedSubmit {
                 keywords: self.compare_keywords(&submit, pool),
-                has_earlier_workers: self.needs_earlier_workers_mark(&submit.tool, pool),
+                has_earlier_workers: self.has_earlier_workers(&submit.tool, pool),
                 pool: choice,
                 submit,
                 serial: if has_session { serial } else { Serial::No },

@@ -475,7 +475,7 @@ fn add_job_marks(log: &mut Log) {
         .take(3);
     for (_, _, mut payload, _) in until_start {
         if let Payload::JobStarted(body) = &mut payload {
-            body.safe_defaults = true;
+            (body.safe_defaults, body.paced_until_us) = (true, 1_700_000_000_000_000);
         }
         log.add("marked", "marked", payload, None);
     }

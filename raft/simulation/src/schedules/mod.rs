@@ -75,7 +75,8 @@ fn plan_on(world: &World, id: u64, now_ms: u64) -> Vec<Command> {
     };
     state.read(|rows| {
         let pool = rows.pool(POOL).ok().flatten();
-        let bodies = pool.and_then(|pool| plan(rows, &pool, tick, &|_| Some(false)).ok());
+        let bodies =
+            pool.and_then(|pool| plan(rows, &pool, tick, &|_| Some(false), &|_| false).ok());
         let commands = bodies.into_iter().flatten().filter_map(|planned| {
             let mut body = planned.body;
             if is_planted(Bug::IgnoreSeen)

@@ -2,7 +2,7 @@
 //!
 //! The worker lists the sessions that an operation has read. The outcome is then encrypted with a key that is derived from
 //! the keys of all their subjects, and takes the place of the entry's `result`. Replays and timelines decrypt it. After an
-//! erasure, the worker gets the ciphertext, and raises `Refused` in place of the outcome.
+//! erasure, the worker gets the ciphertext, and fails the job.
 
 use std::collections::BTreeSet;
 

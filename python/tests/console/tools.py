@@ -31,7 +31,7 @@ def note(session: Session, text: str, waits: bool = False) -> None:
         session["has_read"] = True
         while "go" not in session:
             time.sleep(0.02)
-    session["notes"] = [*notes, text]
+    session.set("notes", [*notes, text])
 
 
 @tool

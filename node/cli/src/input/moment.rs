@@ -23,6 +23,14 @@ impl MomentArg {
             Self::Time(time) => Moment::TimeMs(time_ms(time)),
         }
     }
+
+    /// Like [`Self::moment`], for a request that needs a position or a time. Nodes take a future time for their last event.
+    pub fn in_log(self) -> Moment {
+        match self.moment() {
+            Moment::Now => Moment::TimeMs(clock::now_ms() + 60_000),
+            moment => moment,
+        }
+    }
 }
 
 impl FromStr for MomentArg {

@@ -26,7 +26,7 @@ pub(super) async fn archive(context: &Context, through: MomentArg) -> Result {
     let segments = context
         .client_with_clock()
         .await?
-        .archive_events(through.moment())
+        .archive_events(through.in_log())
         .await?;
     let lines = match (segments.first(), segments.last()) {
         (Some(first), Some(last)) => vec![

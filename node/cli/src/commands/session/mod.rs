@@ -296,15 +296,11 @@ async fn export(context: &Context, id: &str, out: Option<&Path>) -> Result {
 
 async fn fork(context: &Context, id: &str, at: MomentArg, new: &str) -> Result {
     let client = context.client_with_clock().await?;
-    let export = client.export_session_at(id, at.moment()).await?.value;
+    let export = client.export_session_at(id, at.in_log()).await?.value;
     let position = export.position;
     let created = client.import_session(new, export).await?.value;
-    let moment = match position {
-        0 => "as it is now".to_owned(),
-        _ => format!("as it was after event {position}"),
-    };
     let sentence = format!(
-        "created {} from {id} {moment}: {} variables, {} programs",
+        "created {} from {id} as it was after event {position}: {} variables, {} programs",
         created.session_id, created.variables, created.programs
     );
     let json = json!({

@@ -70,9 +70,10 @@ pub(super) async fn run(seed: u64, scenario: usize) -> Result<Cluster, String> {
         )
         .await?;
     }
+    // Its first attempt raises while the rollback below drains its worker.
     let stranded = Job {
         raises: true,
-        ..job(50, Tool::Slow, FOREVER, Some(New))
+        ..job(50, Tool::Slow, ms(5_000), Some(New))
     };
     start_within(&cluster, std::slice::from_ref(&stranded), DETOUR_MAX).await?;
     let backlog = Vec::from_iter((100..160).map(|it| job(it, Tool::Wait, FOREVER, Some(New))));
@@ -86,7 +87,7 @@ pub(super) async fn run(seed: u64, scenario: usize) -> Result<Cluster, String> {
     }
     sleep(ms(5_000)).await;
     let state = cluster.world.machines()[&1].state.clone();
-    // The old code must not repeat the attempt that was lost with the new one.
+    // The old code must not repeat the attempt that has failed with the new one.
     match state.read(|rows| rows.job(stranded.user, &stranded.name)) {
         Ok(Some(row)) if row.place == JobPlace::Ready => {}
         row => {

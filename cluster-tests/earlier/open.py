@@ -271,7 +271,7 @@ def lost(old: Any, new: Any, place: str = "") -> list[str]:
         ]
     if place.endswith(".expires") and old and new and new >= old:
         return []  # An outage extends the deadlines of sessions and programs.
-    if place.startswith(("sessions.", "exports.")) and place.endswith(".revision") and new == old + 1:
+    if place.endswith(".revision") and "[" not in place and new == old + 1:
         return []  # The first read of a day records a use of the session.
     # In Python, 1, 1.0 and True are equal.
     is_same = type(old) is type(new) and old == new

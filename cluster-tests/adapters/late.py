@@ -14,6 +14,6 @@ def double(session: Session) -> int:
     session["has_read"] = True
     while "go" not in session:
         time.sleep(0.01)
-    session["n"] = result
-    session["n"] = result
+    session.set("n", result)
+    session.set("n", result)
     return result

@@ -59,8 +59,7 @@ async fn the_spans_of_a_call_are_one_tree() {
     let correlation_id = response.metadata().get("x-snakepit-correlation-id");
     assert_eq!(correlation_id.unwrap(), "c-1");
 
-    // The tool's write has a span `SetVariable` or `RegisterVariable`.
-    let is_write = |span: &&Span| span.name.ends_with("Variable");
+    let is_write = |span: &&Span| span.name == "Sessions/Commit";
     let spans = eventually("the spans have arrived", || async {
         let spans = collector.trace(TRACE);
         let names: BTreeSet<_> = spans.iter().map(|span| span.name.as_str()).collect();

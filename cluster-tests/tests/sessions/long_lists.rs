@@ -436,7 +436,7 @@ async fn sealed_sessions_change_values_as_others_do() {
             .set_variable(session, "n", &json!(5), None)
             .await
             .unwrap();
-        assert_eq!(value("n").await.to_string(), "5.0");
+        assert_eq!(value("n").await.to_string(), "5");
 
         let one = || ListChange {
             items: vec![json!(1)],

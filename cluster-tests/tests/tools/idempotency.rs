@@ -126,10 +126,10 @@ async fn refused_calls_do_not_use_up_their_key() {
     assert_eq!(lines.all(), ["first", "second"]);
 }
 
-/// Let ten minutes pass, and send so many requests that the cluster forgets older ones.
+/// Let a day pass, and send so many requests that the cluster forgets older ones.
 async fn forget_requests(cluster: &Cluster, round: i64) {
     for id in cluster.ids() {
-        cluster.node_ref(id).faults().clock_ahead_s(round * 700);
+        cluster.node_ref(id).faults().clock_ahead_s(round * 87_000);
     }
     let client = cluster.client();
     eventually("the cluster's time follows the clocks", || async {
@@ -155,9 +155,9 @@ async fn a_call_keeps_its_key_for_longer_than_requests_are_remembered() {
         .pool("call_timeout_ms", 600_000);
     let cluster = Cluster::start(spec).await;
     let client = cluster.client();
-    let day = Some(Duration::from_secs(24 * 3_600));
+    let month = Some(Duration::from_hours(30 * 24));
     client
-        .create_session("s", day, BTreeMap::new())
+        .create_session("s", month, BTreeMap::new())
         .await
         .unwrap();
     let registration = snakepit_client::Registration {

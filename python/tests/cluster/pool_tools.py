@@ -14,6 +14,7 @@ def _tokens(gate: str) -> Iterator[int]:
     given = 0
     try:
         yield os.getpid()
+        Path(f"{gate}.resumed").touch()
         while not os.path.exists(gate):
             time.sleep(0.01)
         for given in range(1, 1000):

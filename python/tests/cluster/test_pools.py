@@ -73,6 +73,8 @@ def leave_stream(client: Client, name: str, gate: Gate, options: CallOptions) ->
     before = cancelled()
     with client.stream(name, options=options, gate=gate.path) as stream:
         pid: int = next(stream)
+        # A generator that is still at its first yield would simply be closed.
+        wait_until(Path(f"{gate.path}.resumed").exists)
     wait_until(lambda: cancelled() > before)
     return pid
 

@@ -26,12 +26,14 @@ def step(session: Transaction, rate: float, mode: Literal["fast", "exact"] = "fa
 @tool
 def note(session: Session, text: str, waits: bool = False) -> None:
     """Add a note carelessly. With `waits`, somebody else can add one between the read and the write."""
-    notes = session.get("notes", [])
+    notes = session.get("notes")
     if waits:
         session["has_read"] = True
         while "go" not in session:
             time.sleep(0.02)
-    session.set("notes", [*notes, text])
+    # Unlike an assignment, `set` overwrites a newer value.
+    write = session.put if notes is None else session.set
+    write("notes", [*(notes or []), text])
 
 
 @tool

@@ -289,8 +289,10 @@ def test_the_series_of_a_real_cluster_fire_the_alerts_about_schedules(check: Che
         cluster.kill(leader := cluster.leader())
         cluster.start(leader)
         wait_until(lambda: sorted(map(bool, values(OVERDUE))) == [False, True])
-        deploy = deployer.begin(release(stuck=("linger", RARELY)))
-        _, notes = deploy.communicate(timeout=2 * WAIT_S)
-        assert "schedule stuck: nothing makes up for the run" in notes
-        wait_until(lambda: values(OVERDUE) == [0])
-        assert "schedule stuck of app has dropped the run" in doctor(deployer)
+        # A changed expression keeps the latest of the missed runs. Only a removal drops that one too.
+        clock.skip_to_next_minute(cluster)
+        deployer.deploy(release(stuck=("linger", "0-59 * * * *")))
+        wait_until(lambda: "schedule stuck of app has dropped the run" in doctor(deployer))
+        wait_until(lambda: list(map(bool, values(OVERDUE))) == [True])
+        _, notes = deployer.begin(release()).communicate(timeout=2 * WAIT_S)
+        assert "nothing makes up for the run" in notes

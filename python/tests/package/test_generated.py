@@ -30,9 +30,10 @@ def copy(tmp_path: Path) -> Path:
         ("python_api.py", "def touch(self)", "def touch(self, x: int)", "python-api.md is out of date"),
         (
             "python_api.py",
-            '"""The same as `close` with `force`."""',
+            '"""Let the session expire `ttl_s` seconds after its last use, '
+            'counted from now, or never with None."""',
             "",
-            "delete_session is public, but has no",
+            "set_ttl is public, but has no",
         ),
     ],
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock
 
@@ -11,6 +12,7 @@ from snakepit._client._job_reader import JobReader
 from snakepit._client._ops.tools import CallOptions
 from snakepit._client._tool_stream import ToolStream
 from snakepit._proto.session_v1_pb2 import JobItem, JobUpdate
+from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest
 from snakepit._values._encoding import encode
 from snakepit.errors import StreamInterrupted
 
@@ -26,7 +28,8 @@ def stream_of(*updates: JobUpdate, **options: Any) -> ToolStream[Any]:
     job = JobReader((), 1)
     for update in (JobUpdate(job_id="j@s"), *updates):
         job.receive(update)
-    return ToolStream(Mock(count=1, budget_s=lambda *_: 1.0), job.call(), CallOptions(), job=job, **options)
+    call = replace(job.call(), request=ExecuteToolRequest(tool_name="words"))
+    return ToolStream(Mock(count=1, budget_s=lambda *_: 1.0), call, CallOptions(), job=job, **options)
 
 
 def test_the_position_follows_each_item_however_it_is_read() -> None:

@@ -43,7 +43,7 @@ def initialize():
         calls[operation] = call
         issue(engine, operation)
 
-    def noting_encode(entry, operation):
+    def noting_encode(entry, operation, sources):
         fields = {}
         if operation is not None and not entry.start:
             call = calls.pop(operation) if entry.phase == "start" else calls[operation]
@@ -52,7 +52,7 @@ def initialize():
                 fields["read"] = exception_of(entry.outcome.value).code
         if entry.phase != "restart":
             note("entry", number=entry.number, at=entry.time_ms, resumed=entry.resumed_ms, **fields)
-        return encode(entry, operation)
+        return encode(entry, operation, sources)
 
     Engine.issue = noting_issue
     _journal._encode = noting_encode

@@ -35,7 +35,8 @@ def test_sessions_survive_the_death_of_two_nodes() -> None:
         urls = dict(enumerate(cluster.mcp_urls, 1))
         first = cluster.leader()
         order = [first, *(node for node in urls if node != first)]
-        port = stack.enter_context(balancer.run([urlsplit(urls[node]).port or 0 for node in order]))
+        ports, connected = {node: urlsplit(urls[node]).port or 0 for node in order}, []
+        port = stack.enter_context(balancer.run(list(ports.values()), connected))
         clients = [stack.enter_context(start(name, f"http://127.0.0.1:{port}/mcp")) for name in revisions]
         assert {client.name: client.read() for client in clients} == revisions
         sessions = {client: client.value("create_session")["session_id"] for client in clients}
@@ -44,12 +45,17 @@ def test_sessions_survive_the_death_of_two_nodes() -> None:
             for client, session_id in sessions.items():
                 assert client.value("add", session_id=session_id) == {"total": total}, client.name
 
+        def kill(node: int) -> None:
+            """No client resends a call on a kept connection that the balancer closes too late."""
+            cluster.kill(node)
+            wait_until(lambda: ports[node] not in connected)
+
         add_everywhere(1)
-        cluster.kill(order[0])
+        kill(order[0])
         add_everywhere(2)
         cluster.start(order[0])
         wait_until(lambda: "result" in Mcp(urls[order[0]]).call("echo", value=1).messages[-1])
-        cluster.kill(order[1])
+        kill(order[1])
         add_everywhere(3)
 
         with cluster.connect() as reader:

@@ -10,8 +10,11 @@ from collections.abc import Iterator
 
 
 @contextlib.contextmanager
-def run(ports: list[int]) -> Iterator[int]:
-    """Forward connections to these ports of this machine, in this order. Yields its own port."""
+def run(ports: list[int], connected: list[int]) -> Iterator[int]:
+    """Forward connections to these ports of this machine, in this order. Yields its own port.
+
+    `connected` has the node's port for each connection that is open towards its client.
+    """
     remaining = list(ports)
 
     class Handler(socketserver.BaseRequestHandler):
@@ -26,7 +29,9 @@ def run(ports: list[int]) -> Iterator[int]:
                 with node:
                     requests = threading.Thread(target=_copy, args=(self.request, node), daemon=True)
                     requests.start()
+                    connected.append(port)
                     _copy(node, self.request)
+                    connected.remove(port)
                     requests.join()
                 return
 

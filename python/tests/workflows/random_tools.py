@@ -134,7 +134,7 @@ async def run_program(session, folder, seen, rounds):
             "ask": lambda tag: session.ask(tag, by="staff-*", timeout_s=3600),
             "sleep": lambda ms: (asyncio if is_async else snakepit).sleep(ms / 1000),
             "child": lambda tag: session.submit("child", tag=tag),
-            "remote": lambda tag: client.session(f"other-{session.id}").submit("child", tag=tag),
+            "remote": lambda tag: client.session(f"{session.id}-other").submit("child", tag=tag),
             "result": lambda tag: children[tag].result(),
         }
         value = functions[kind](*arguments) if kind in functions else run_step(call)

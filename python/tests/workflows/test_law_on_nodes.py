@@ -39,7 +39,7 @@ class Trial:
         self.session = client.create_session(
             f"sealed:{seed}" if is_sealed else f"plain-{seed}", subject="someone" if is_sealed else ""
         )
-        self.other = client.create_session(f"other-{self.session.id}")
+        self.other = client.create_session(f"{self.session.id}-other", subject="someone" if is_sealed else "")
 
     def deploy(self, program):
         if self.session.id.startswith("sealed:"):

@@ -55,20 +55,25 @@ class Description(NamedTuple):
     shape: tuple[int, ...]
 
 
-def raw(value: object) -> Raw | None:
+def raw(value: Any) -> Raw | None:
     """Encode an array; None if the value is not an array or its dtype is not supported."""
     if isinstance(value, array):
         return _from_buffer(memoryview(value))
     if isinstance(value, memoryview):
         # Plain bytes are not an array.
         return None if value.format in ("B", "b", "c") and value.ndim == 1 else _from_buffer(value)
-    numpy = sys.modules.get("numpy")
-    if numpy is None or type(value).__module__ != "numpy" or not isinstance(value, numpy.ndarray):
-        return None
-    if value.dtype.name not in DTYPES or value.ndim == 0:
+    if not is_raw(value):
         return None
     little = value.astype(value.dtype.newbyteorder("<"), copy=False)
     return Raw(value.dtype.name, value.shape, little.tobytes())
+
+
+def is_raw(value: Any) -> bool:
+    """Whether a value is an array of numpy that `raw` encodes."""
+    numpy = sys.modules.get("numpy")
+    if numpy is None or type(value).__module__ != "numpy" or not isinstance(value, numpy.ndarray):
+        return False
+    return bool(value.dtype.name in DTYPES and value.ndim)
 
 
 def from_tensor(value: Any) -> Any:

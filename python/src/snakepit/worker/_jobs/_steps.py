@@ -27,13 +27,14 @@ from snakepit._values._durations import to_count, to_ms
 from snakepit._values._known_secrets import is_secret
 from snakepit.errors import Exhausted, Invalid, Refused
 from snakepit.worker._calls import _nested_calls
-from snakepit.worker._calls._step_runs import StepRuns, nested_key
+from snakepit.worker._calls._step_runs import Calls, Origin, StepRuns, nested_key
 from snakepit.worker._calls._step_writes import StoredWrites
 from snakepit.worker._jobs import _collector, _former_records, _hazards
+from snakepit.worker._jobs._step_results import ASYNC_STREAM, STREAM, Part, stream_kind
 from snakepit.worker._jobs._step_retries import Retries
 from snakepit.worker._jobs._step_shield import survive_siblings
 from snakepit.worker._jobs._step_timeouts import call_on_thread
-from snakepit.worker._jobs._step_values import ASYNC_STREAM, STREAM, StepValues, pack
+from snakepit.worker._jobs._step_values import SCALARS, StepValues
 
 if TYPE_CHECKING:
     from snakepit.worker._calls._invocation import Invocation
@@ -88,9 +89,10 @@ def step(
     Every call runs, and has its own result and its own ``current_job().idempotency_key``. With
     ``each_call=False``, a repeated call with equal arguments gets the first call's result instead.
 
-    A replay returns an equal value, including the objects of model SDKs, dataclasses and pydantic models. If
-    you omit `each_call`, the result is converted to the function's return type, even on the first run, and a
-    violated constraint raises Invalid. Without an annotation, you then get plain lists and dicts.
+    The caller gets what the function returned, in the first run and in every replay: equal, and of the same
+    types. Secrets and excluded or private fields aren't stored, so reading one raises Invalid, unless its
+    class rebuilds it. If you omit `each_call`, a result that doesn't have the function's return type is
+    converted to it, such as a dict to a model, and a violated constraint raises Invalid.
 
     The items of a generator, or of a stream that the function returns, are passed on as they come, and stored
     after the last one. Nothing is stored if the function raises an exception, or if the tool has noticed a
@@ -197,6 +199,9 @@ class Step:
         # Workflows leave out the module, so that a step can move.
         self.short_name = name or own_name.rpartition(".")[2]
         plain = inspect.unwrap(function)
+        # The steps of integrations have distinct names, and only pass on the key of a workflow's step.
+        self._is_own = str(getattr(function, "__module__", "")).startswith("snakepit.")
+        self.origin = None if self._is_own else _origin(plain)
         # SDKs often wrap their async methods in sync decorators.
         self.is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(plain)
         self.is_generator = inspect.isgeneratorfunction(plain) or inspect.isasyncgenfunction(plain)
@@ -234,9 +239,7 @@ class Step:
             )
             return values.digest(positional, named)
 
-        # The steps of integrations only pass on the key of the step around them.
-        is_own = str(getattr(self.function, "__module__", "")).startswith("snakepit.")
-        return _nested_calls.inside(None if is_own else digest)
+        return _nested_calls.inside(self.short_name, None if self._is_own else digest)
 
     def is_plain_call(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bool:
         """Whether a call is inside a workflow's step, or outside any job with arguments that have no key."""
@@ -272,7 +275,9 @@ class _Call:
         self._values = step.values_without_ignored if has_options else step.values
         self._digest = self._values.digest(positional, named)
         self._each_call = self._runs.safe_defaults if step.each_call is None else step.each_call
-        self._run = self._runs.begin(self._digest, each_call=self._each_call, name=step.name)
+        self._run = self._runs.begin(
+            self._digest, each_call=self._each_call, name=step.name, origin=step.origin
+        )
         self._retries: Retries | None = None
         if self._job is not None and has_options and has_retries:
             self._retries = Retries(self._job, self._run, step.retries, step.retry_delay_ms)
@@ -289,7 +294,7 @@ class _Call:
             value = self._call_function()
             if isinstance(value, Iterator | AsyncIterator):
                 return self._record(value) if isinstance(value, Iterator) else self._record_async(value)
-            result, value = self._values.encode(value)
+            result, value = self._values.results.encode(value)
             earlier = self._send(self._store(result))
             return value if earlier is None else self._replay(earlier)
 
@@ -311,7 +316,7 @@ class _Call:
             value = await self._call_function_async()
             if isinstance(value, Iterator | AsyncIterator):
                 return self._record_async(value) if isinstance(value, AsyncIterator) else self._record(value)
-            result, value = self._values.encode(value)
+            result, value = self._values.results.encode(value)
             earlier = await self._send_async(self._store(result))
             return value if earlier is None else self._replay(earlier)
 
@@ -325,7 +330,7 @@ class _Call:
             except Exception as error:
                 if self._retries is None or not self._retries.pause(error):
                     raise
-            self._send(self._confirm_attempt())
+            self._send(self._begin_next_try())
 
     async def _call_function_async(self) -> Any:
         while True:
@@ -334,7 +339,7 @@ class _Call:
             except Exception as error:
                 if self._retries is None or not await self._retries.pause_async(error):
                     raise
-            await self._send_async(self._confirm_attempt())
+            await self._send_async(self._begin_next_try())
 
     async def _try_async(self) -> Any:
         timeout = None if self._timeout_s is None else asyncio.timeout(self._timeout_s)
@@ -350,13 +355,14 @@ class _Call:
     def _timeout_error(self) -> TimeoutError:
         return TimeoutError(f"the step {self._step.name} has exceeded its timeout of {self._timeout_s:g} s")
 
-    def _confirm_attempt(self) -> Steps[pb.StepResult | None]:
+    def _begin_next_try(self) -> Steps[pb.StepResult | None]:
         """A lookup fails if the attempt has ended during a pause."""
+        self._run.children = Calls()
         self._runs.stored.require_lookup()
         return self._runs.stored.get(self._run.key)
 
     def _record(self, items: Iterator[Any]) -> Generator[Any, None, Any]:
-        snapshots: list[bytes] = []
+        parts: list[Part] = []
         try:
             while True:
                 self._run.writes.batches.append([])
@@ -364,29 +370,33 @@ class _Call:
                     try:
                         item = next(items)
                     except StopIteration as end:
-                        self._send(self._store(self._stream(STREAM, snapshots, end.value)))
-                        return end.value
-                    snapshots.append(self._values.snapshot(item))
+                        stream, returned = self._stream(STREAM, parts, end.value)
+                        self._send(self._store(stream))
+                        return returned
+                    part, item = self._values.results.encode_item(item)
+                    parts.append(part)
                 yield item
         finally:
             close(items)
 
     async def _record_async(self, items: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
-        snapshots: list[bytes] = []
+        parts: list[Part] = []
         try:
             while True:
                 self._run.writes.batches.append([])
                 with self._runs.inside(self._run):
                     if (item := await anext(items, _END)) is _END:
-                        await self._send_async(self._store(self._stream(ASYNC_STREAM, snapshots, None)))
+                        await self._send_async(self._store(self._stream(ASYNC_STREAM, parts, None)[0]))
                         return
-                    snapshots.append(self._values.snapshot(item))
+                    part, item = self._values.results.encode_item(item)
+                    parts.append(part)
                 yield item
         finally:
             await close_async(items)
 
-    def _stream(self, kind: str, items: list[bytes], returned: object) -> pb.StepResult:
-        return pack(kind, b"[[%s],%s]" % (b",".join(items), self._values.snapshot(returned)))
+    def _stream(self, kind: str, items: list[Part], returned: object) -> tuple[pb.StepResult, Any]:
+        part, returned = self._values.results.encode_item(returned)
+        return self._values.results.encode_stream(kind, items, part), returned
 
     # --- replaying ---
 
@@ -432,7 +442,7 @@ class _Call:
         if stored is None and self._runs.transaction is not None:
             stored = yield from self._find_with_writes(key, is_async=is_async)
         if stored is not None:
-            self._runs.replayed.add(key)
+            self._run.siblings.add(key)
         return stored
 
     def _find_with_writes(self, key: bytes, *, is_async: bool) -> Steps[pb.StepResult | None]:
@@ -470,7 +480,7 @@ class _Call:
         return (yield from reads)
 
     def _replay(self, stored: pb.StepResult) -> Any:
-        value, kind = self._values.read(stored), stored.value.type_url
+        value, kind = self._values.results.read(stored), stream_kind(stored)
         self._apply_batch()
         if kind == ASYNC_STREAM:
             return _async_items(self._replay_items(*value))
@@ -500,15 +510,7 @@ class _Call:
 
     def _put(self, result: pb.StepResult) -> Steps[pb.StepResult | None]:
         """Returns the result of a concurrent call, if that was first."""
-        try:
-            existed = yield from self._runs.stored.put(self._run.key, self._step.name, result)
-        except Invalid as error:
-            if self._job is None or not self._job.key_reads.excuses(error):
-                raise
-            warn_once(
-                f"a job has no room for the result of {self._step.name}, so a retry runs the step again"
-            )
-            return None
+        existed = yield from self._runs.stored.put(self._run.key, self._step.name, result)
         self._note_finished(is_replayed=False)
         return (yield from self._runs.stored.get(self._run.key)) if existed else None
 
@@ -552,6 +554,18 @@ class _Call:
     def _count_cuts(self) -> int:
         """If this grows during a step, a stop may have cut its result short."""
         return 0 if self._job is None or self._job.stop_request is None else self._job.stop_request.cuts
+
+
+def _origin(function: Callable[..., Any]) -> Origin:
+    captured: list[object] = []
+    if isinstance(function, functools.partial):
+        function = function.func
+    for cell in getattr(function, "__closure__", None) or ():
+        # The variable may not be assigned yet.
+        with contextlib.suppress(ValueError):
+            captured.append(cell.cell_contents)
+    code = getattr(function, "__code__", type(function))
+    return Origin(code, tuple(it for it in captured if type(it) in SCALARS))
 
 
 def _is_running(call: Invocation) -> bool:

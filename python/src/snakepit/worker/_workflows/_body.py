@@ -169,7 +169,7 @@ class Body:
         delay_ms = self._retry_delay_ms if step.retry_delay_ms is None else step.retry_delay_ms
         if delay_ms is not None:
             operation.retry_delay_ms = delay_ms
-        return Plan(operation, lambda recorded: step.values.read(recorded.result or pb.StepResult()))
+        return Plan(operation, lambda recorded: step.values.results.read(recorded.result or pb.StepResult()))
 
     # --- waits ---
 

@@ -256,14 +256,14 @@ class Requests:
             if request is not None and self._losses:
                 self._losses.check(_describe_commit(request), "session.transact")
             changes = None if request is None else Changes(request, attempts)
-            return Outcome("ok", Recorded(values.encode(value)[0]), changes=changes)
+            return Outcome("ok", Recorded(values.results.encode(value)[0]), changes=changes)
 
         arguments = Arguments(values, (None, *positional), named)
         operation = self.session_operation("transact", {name: list(arguments.forms.values())}, run)
         operation.passed = (positional, named)
         # The first parameter is the transaction.
         operation.preview = lambda: preview({name: dict([*arguments.shown().items()][1:])}).text
-        return Plan(operation, lambda recorded: values.read(recorded.result or sessions.StepResult()))
+        return Plan(operation, lambda recorded: values.results.read(recorded.result or sessions.StepResult()))
 
     # --- requests that are steps ---
 

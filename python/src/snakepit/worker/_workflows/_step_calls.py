@@ -68,10 +68,10 @@ def _store(step: Step, value: object) -> Recorded:
     ):
         raise Unstorable(f"it returned a {type(value).__name__}; hint: read or await that inside the step")
     try:
-        return Recorded(step.values.encode(value)[0])
+        return Recorded(step.values.results.encode(value)[0])
     except Exception:
         try:
-            step.values.snapshot(value)
+            step.values.results.encode_item(value)
         except Exception as error:
             raise Unstorable(str(error)) from error
         # It violates the return annotation, which is the program's own check.

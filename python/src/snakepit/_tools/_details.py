@@ -1,0 +1,189 @@
+"""What the JSON of an argument or result lacks: time zones, unset and hidden fields, and subclasses.
+
+The sender describes its objects, and the receiver applies the description to the objects that its own
+annotation has made of the JSON. So a description never chooses a class. It is stored with jobs, and its format
+can only be extended. It is a map with these optional keys:
+
+- `zone`: the name of a time's zone.
+- `secret`: the JSON has only the mask of a secret.
+- `unset`, `lost`: the fields that were never set, and the hidden ones that the class can't rebuild.
+- `adds`: for the name of each base class, a field that this class lacks.
+- `parts`: descriptions by key or index. `each` is that of all items of a list, and `keys` that of a map's keys.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import zlib
+from collections import deque
+from collections.abc import Collection, Iterable, Mapping, Set, ValuesView
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from typing import Any, Final
+from uuid import UUID
+
+from snakepit._tools import _hidden
+from snakepit._tools._conversion import read_item
+from snakepit._tools._records import RecordClass, record_class
+from snakepit._tools._types import Type
+from snakepit._values import _encoding, _forms, _zones
+from snakepit._values._argument_types import DTYPES_PREFIX
+from snakepit._values._misfit import MisfitError, name_of
+
+Details = dict[str, Any]
+
+# The keys in the metadata of a call and of a result. Nodes leave the first one out of digests.
+ARGUMENTS_KEY: Final = f"{DTYPES_PREFIX}*details"
+RESULT_KEY: Final = "snakepit.details"
+_TEXT_BYTES_MAX: Final = 256 << 20
+_COMPLETE: Final = frozenset((type(None), bool, int, float, str, bytes, date, timedelta, Decimal, UUID))
+_LISTS: Final = (list, tuple, deque, Set, ValuesView)
+
+
+def may_have(parsed: Type) -> bool:
+    """Whether a description can matter to a receiver with this annotation."""
+    return any(it.sent is not None or it.origin in (datetime, time) for it in parsed.within())
+
+
+def describe(value: Any, sent: bytes | None = None) -> Details | None:
+    """The description of a value that has been encoded; None if its JSON lacks nothing.
+
+    With that JSON as `sent`, raises MisfitError if pydantic has dropped the fields of a subclass.
+    """
+    describer = _Describer()
+    details = describer.describe(value, frozenset())
+    for record, base in describer.undeclared if sent is not None else ():
+        field = record.fields[record.added_fields[base]]
+        if not any(f'"{key}":'.encode() in (sent or b"") for key in field.keys):
+            raise _dropped(name_of(record.kind), field.name, base)
+    return details
+
+
+def to_text(details: Details) -> str:
+    """A description as metadata."""
+    return base64.b64encode(zlib.compress(json.dumps(details, separators=(",", ":")).encode())).decode()
+
+
+def from_text(text: str) -> Details:
+    """The reverse of `to_text`."""
+    details: Details = json.loads(zlib.decompressobj().decompress(base64.b64decode(text), _TEXT_BYTES_MAX))
+    return details
+
+
+class _Describer:
+    def __init__(self) -> None:
+        # The subclasses in fields of models, each with the base class that the model declares.
+        self.undeclared: set[tuple[RecordClass, type]] = set()
+
+    def describe(self, value: Any, declared: frozenset[Any]) -> Details | None:
+        kind = type(value)
+        if kind is list:
+            return self._items(value, declared)
+        if (record := record_class(kind)) is not None:
+            return self._record(record, value, declared)
+        if isinstance(value, datetime | time):
+            return {"zone": name} if value.tzinfo and (name := _zones.name_of(value)) else None
+        if isinstance(value, Mapping):
+            keys, items = self._items(value.keys(), declared), self._parts(value, declared)
+            return {**(items or {}), "keys": keys} if keys else items
+        if isinstance(value, _LISTS):
+            return self._items(_forms.form(value), declared)
+        return {"secret": True} if _hidden.is_pydantic_secret(kind) and str(value) else None
+
+    def _items(self, items: Collection[Any], declared: frozenset[Any]) -> Details | None:
+        if _COMPLETE.issuperset(map(type, items)):
+            return None
+        parts = [None if type(item) in _COMPLETE else self.describe(item, declared) for item in items]
+        if parts.count(parts[0]) == len(parts):
+            return parts[0] and {"each": parts[0]}
+        return {"parts": {str(n): part for n, part in enumerate(parts) if part}}
+
+    def _parts(self, items: Mapping[Any, Any], declared: frozenset[Any]) -> Details | None:
+        parts = {}
+        for key, item in items.items():
+            if type(item) not in _COMPLETE and (part := self.describe(item, declared)):
+                parts[_encoding.key_text(key)] = part
+        return {"parts": parts} if parts else None
+
+    def _record(self, record: RecordClass, value: Any, declared: frozenset[Any]) -> Details | None:
+        visible, hidden = record.split(value)
+        inner = record.classes if record.is_model else declared
+        if record.parsed.root is not None:
+            return self.describe(visible["root"], inner)
+        details = self._parts(visible, inner) or {}
+        if unset := record.unset(value):
+            details["unset"] = unset
+        if hidden and not record.is_from_sdk and (lost := record.lost(visible, hidden)):
+            details["lost"] = lost
+        if added := record.added_fields:
+            details["adds"] = {base.__name__: name for base, name in added.items()}
+            if record.kind not in declared:
+                self.undeclared.update((record, base) for base in added if base in declared)
+        return details or None
+
+
+def apply(value: Any, details: Details, *, is_argument: bool) -> Any:
+    """A value that was converted from JSON, as its sender had it. Changes it in place if that is possible.
+
+    Raises MisfitError if an argument has lost the fields of a subclass.
+    """
+    kind: Any = type(value)
+    if (record := record_class(kind)) is not None:
+        return _apply_to_record(record, value, details, is_argument)
+    if "zone" in details and isinstance(value, datetime | time):
+        return _zones.in_zone(value, details["zone"])  # type: ignore[type-var]
+    if "secret" in details and _hidden.is_pydantic_secret(kind):
+        return _hidden.lost_secret(kind)
+    if isinstance(value, dict):
+        keys = apply(list(value), details["keys"], is_argument=is_argument) if "keys" in details else value
+        texts = map(_encoding.key_text, value)
+        pairs = list(zip(keys, _apply_to_parts(texts, value.values(), details, is_argument), strict=True))
+        value.clear()
+        value.update(dict(pairs))
+    elif isinstance(value, list | tuple | deque | set | frozenset):
+        items = _apply_to_parts(range(len(value)), _forms.form(value), details, is_argument)
+        return getattr(kind, "_make", kind)(items)
+    return value
+
+
+def _apply_to_parts(
+    keys: Iterable[Any], items: Iterable[Any], details: Details, is_argument: bool
+) -> list[Any]:
+    parts, each, applied = details.get("parts", {}), details.get("each"), []
+    for key, item in zip(keys, items, strict=True):
+        part = each or parts.get(str(key))
+        try:
+            applied.append(apply(item, part, is_argument=is_argument) if part else item)
+        except MisfitError as error:
+            error.add_step(key)
+            raise
+    return applied
+
+
+def _apply_to_record(record: RecordClass, value: Any, details: Details, is_argument: bool) -> Any:
+    if record.parsed.root is not None:
+        record.put(value, "root", apply(value.root, details, is_argument=is_argument))
+        return value
+    if is_argument and "adds" in details and not record.parsed.is_open:
+        name = details["adds"].get(record.kind.__name__)
+        if name is not None and name not in record.fields:
+            raise _dropped("subclass", name, record.kind)
+    for key, part in details.get("parts", {}).items():
+        if (field := record.parsed.by_key.get(key) or record.fields.get(key)) and field.attribute:
+            item = _hidden.read(value, field.attribute, None)
+            applied = read_item(lambda it: apply(it, part, is_argument=is_argument), key, item)  # noqa: B023
+            if applied is not item:
+                record.put(value, field.attribute, applied)
+    if record.is_model and "unset" in details:
+        value.__pydantic_fields_set__.difference_update(details["unset"])
+        value.__pydantic_fields_set__.update(record.required)
+    if "lost" in details:
+        # Where the receiver's class has no such attribute, reading it fails anyway.
+        record.lose(value, (record.split(value)[1].keys() | record.fields.keys()) & set(details["lost"]))
+    return value
+
+
+def _dropped(subclass: str, field: str, base: type) -> MisfitError:
+    reason = f"has a {subclass} that would lose its field {field} as a {base.__name__}"
+    return MisfitError(reason, "name its exact class in the annotation")

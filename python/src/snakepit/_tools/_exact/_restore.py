@@ -1,0 +1,165 @@
+"""Creates a value from its JSON and its description, with today's versions of its classes."""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Any, Final
+
+from snakepit._own_code import is_own
+from snakepit._tools import _conforming
+from snakepit._tools._conversion import reason
+from snakepit._tools._exact import _classes
+from snakepit._tools._exact._kinds import kind_of
+from snakepit._tools._records import RecordClass, record_class
+from snakepit._tools._types import ANY, Type, union_of
+from snakepit._values import _table_types
+from snakepit._values._misfit import MisfitError
+
+Description = dict[str, Any]
+
+RAW_ARRAY: Final[Description] = {"class": "numpy:ndarray"}
+
+
+def restore(form: Any, description: Description | None, parsed: Type = ANY) -> Any:
+    """The value that `take` has split. Raises MisfitError if one of its classes can't take it anymore.
+
+    If a class has moved or has no path, the annotation `parsed` supplies it.
+    """
+    return _Restorer().restore(form, description, (parsed,))
+
+
+# An annotation, and the keys that lead from it to a part. Most values never need the part's type.
+_Place = tuple[Any, ...]
+
+
+class _Restorer:
+    def __init__(self) -> None:
+        self._found: dict[str, Any] = {}
+
+    def restore(self, form: Any, description: Description | None, place: _Place) -> Any:
+        if description is None:
+            return form
+        if "class" not in description and "table" not in description:
+            return self._container(form, description, place)
+        try:
+            return self._object(form, description, place)
+        except MisfitError:
+            raise
+        except Exception as error:
+            # Classes can run any code.
+            name = description.get("class", "table").rpartition(":")[2]
+            raise MisfitError(f"is no longer a valid {name}: {reason(error)}") from error
+
+    def _container(self, form: Any, description: Description, place: _Place) -> Any:
+        restored = form.copy()
+        if "each" in description:
+            parts = [(n, description["each"]) for n in range(len(form))]
+        else:
+            is_list = type(form) is list
+            parts = [(int(key) if is_list else key, part) for key, part in description["parts"].items()]
+        for key, part in parts:
+            try:
+                restored[key] = self.restore(form[key], part, (*place, key))
+            except MisfitError as error:
+                error.add_step(key)
+                raise
+        return restored
+
+    def _object(self, form: Any, description: Description, place: _Place) -> Any:
+        if "table" in description:
+            return _table_types.restore_table(form, description["table"])
+        if description == RAW_ARRAY:
+            # A decoded array is read-only.
+            return form.copy()
+        kind = self._class(description, place)
+        if "version" in description and (record := record_class(kind)) is not None:
+            return self._record(record, form, description)
+        state = self.restore(form, description.get("state"), place)
+        detail = self.restore(*description["detail"], place[:1]) if "detail" in description else None
+        if kind is dict:
+            return dict(zip(detail or (), state.values(), strict=True))
+        if (known := kind_of(kind)) is None:
+            raise MisfitError(f"has the class {description['class']}, which can no longer be restored")
+        return known.make(kind, state, detail)
+
+    def _class(self, description: Description, place: _Place) -> Any:
+        path = description["class"]
+        if (kind := self._find(path)) is not None:
+            if "arguments" in description and (
+                variant := _classes.find_hint([path, *description["arguments"]])
+            ):
+                return variant
+            is_generic = bool(getattr(kind, "__pydantic_generic_metadata__", {}).get("parameters"))
+            variants = _type_at(place).choices if is_generic else ()
+            return next((it.origin for it in variants if _is_variant(it.origin, kind)), kind)
+        name = path.replace(":", ".").rpartition(".")[2]
+        classes = [it.origin for it in _type_at(place).choices if it.sent is not None or _is_enum(it)]
+        constants = (
+            type(value) for it in _type_at(place).choices if it.kind == "literal" for value in it.inner
+        )
+        others = [it.origin for it in place[0].within() if isinstance(it.origin, type)]
+        namesakes = [it for it in (*classes, *constants, *others) if it.__name__.partition("[")[0] == name]
+        if namesakes or len(classes) == 1:
+            return (namesakes or classes)[0]
+        hint = "keep the class importable from there, or name its new place in the return annotation"
+        raise MisfitError(f"has the class {path}, which no longer exists", hint)
+
+    def _find(self, path: str) -> Any:
+        if path not in self._found:
+            self._found[path] = _classes.find(path)
+        return self._found[path]
+
+    def _record(self, record: RecordClass, form: Any, description: Description) -> Any:
+        state = description.get("state")
+        if record.parsed.root is not None:
+            fields = {"root": self.restore(form, state, (record.parsed,))}
+        else:
+            fields = self.restore(form, state, (record.parsed,)) if state else dict(form)
+        unset = set(description.get("unset", ()))
+        has_changed = description["version"] != record.version
+        if has_changed:
+            unset |= record.fields.keys() - fields.keys()
+            fields = _migrate(record, fields)
+        instance = record.build(fields, constructs=has_changed or "hidden" in description)
+        if has_changed and (missing := [name for name in record.fields if not hasattr(instance, name)]):
+            raise MisfitError(f"lacks the new field {missing[0]}, because {record.kind.__name__} rejects it")
+        if record.is_model:
+            given = {*record.kind.model_fields, *fields} - unset
+            object.__setattr__(instance, "__pydantic_fields_set__", given)
+        if "hidden" in description:
+            for name, item in description["kept"].items():
+                record.put(instance, name, item)
+            record.lose(instance, description["lost"])
+        return instance
+
+
+def _migrate(record: RecordClass, fields: dict[str, Any]) -> dict[str, Any]:
+    """The stored fields for a class that has changed since. Those with defaults may still be missing."""
+    name, is_open = record.kind.__name__, record.parsed.is_open
+    removed = set() if is_open else fields.keys() - record.fields.keys()
+    added = record.required - fields.keys()
+    if not is_own(record.kind.__module__):
+        # Nobody can change a library's class for the sake of open jobs.
+        return dict.fromkeys(added) | {key: item for key, item in fields.items() if key not in removed}
+    if removed:
+        raise MisfitError(
+            f"would lose its field {min(removed)} as a {name}", "keep it until open jobs have ended"
+        )
+    if added:
+        raise MisfitError(f"is not a valid {name}: it lacks {min(added)}", "give the new field a default")
+    return _conforming.conform_fields(record, fields)
+
+
+def _type_at(place: _Place) -> Type:
+    parsed: Type = place[0]
+    for key in place[1:]:
+        parsed = union_of([choice.at(key) for choice in parsed.choices])
+    return parsed
+
+
+def _is_enum(parsed: Type) -> bool:
+    return isinstance(parsed.origin, type) and issubclass(parsed.origin, Enum)
+
+
+def _is_variant(kind: Any, generic: type) -> bool:
+    return isinstance(kind, type) and _classes.split_generic(kind)[0] is generic

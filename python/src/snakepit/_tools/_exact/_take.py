@@ -1,0 +1,166 @@
+"""Splits a value into its JSON and its description."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence, Set, ValuesView
+from typing import Any, Final
+
+from snakepit._tools import _hidden
+from snakepit._tools._exact import _classes
+from snakepit._tools._exact._kinds import has_other_state, kind_of
+from snakepit._tools._exact._restore import RAW_ARRAY, Description, restore
+from snakepit._tools._records import RecordClass, is_same, record_class
+from snakepit._tools._types import ANY, Type
+from snakepit._values import _arrays, _encoding, _forms, _table_types
+from snakepit._values._content import Content
+from snakepit._values._misfit import MisfitError
+from snakepit.errors import Invalid
+
+Taken = tuple[Any, Description | None]
+
+_SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
+
+
+def take(value: Any, parsed: Type = ANY) -> Taken:
+    """A value's JSON, which can still have bytes and arrays, and its description. Raises MisfitError.
+
+    `parsed` is its annotation, through which classes without a path can be found.
+    """
+    return _Taker(parsed).take(value, _encoding.DEPTH_MAX)
+
+
+class _Taker:
+    def __init__(self, parsed: Type) -> None:
+        self._parsed = parsed
+
+    def take(self, value: Any, depth: int) -> Taken:
+        kind: Any = type(value)
+        if kind in _SCALARS or kind is Content:
+            return value, None
+        if depth == 0:
+            raise _encoding.too_deep()
+        if kind is list:
+            return self._list(value, depth - 1)
+        if kind is dict:
+            return self._dict(value, depth - 1)
+        if (record := record_class(kind)) is not None and (named := self._name(kind)):
+            try:
+                return self._record(record, value, named, depth)
+            except MisfitError:
+                # A serializer may convert the field that has no JSON.
+                if not record.is_model:
+                    raise
+        elif _table_types.name_of(value):
+            form, table = _table_types.take_table(value)
+            return form, {"table": table}
+        elif kind.__name__ == "ndarray" and _arrays.is_raw(value):
+            return value, RAW_ARRAY
+        elif (known := kind_of(kind)) and not has_other_state(value):
+            if named := self._name(_hidden.original_class(kind)):
+                state, detail = known.split(value)
+                if detail is not None:
+                    named["detail"] = list(self.take(detail, _encoding.DEPTH_MAX))
+                return _with_state(named, self.take(state, depth))
+        return self._documented_form(value, depth)
+
+    def _documented_form(self, value: Any, depth: int) -> Taken:
+        """For an object whose class can't be restored. The items of a container still can be."""
+        is_text = isinstance(value, str | bytes | bytearray | memoryview)
+        if isinstance(value, Mapping | Sequence | Set | ValuesView) and not is_text:
+            return self.take(_forms.form(value), depth)
+        return _encoding.as_received(value, _encoding.mark_array), None
+
+    def _name(self, kind: type) -> Description | None:
+        """The part of a description that names a class; None if a replay couldn't find the class."""
+        origin, arguments = _classes.split_generic(kind)
+        named: Description = {"class": _classes.path_of(origin)}
+        if arguments and None not in (paths := list(map(_classes.describe_hint, arguments))):
+            named["arguments"] = paths
+        is_known = _classes.can_be_found(origin) or any(it.origin is kind for it in self._parsed.within())
+        return named if is_known else None
+
+    def _list(self, items: Collection[Any], depth: int) -> Taken:
+        if _SCALARS.issuperset(map(type, items)):
+            return list(items), None
+        forms: list[Any] = []
+        parts = []
+        try:
+            for item in items:
+                form, part = self.take(item, depth)
+                forms.append(form)
+                parts.append(part)
+        except MisfitError as error:
+            error.add_step(len(forms))
+            raise
+        if parts.count(parts[0]) == len(parts):
+            return forms, parts[0] and {"each": parts[0]}
+        return forms, {"parts": {str(n): part for n, part in enumerate(parts) if part}}
+
+    def _dict(self, items: dict[Any, Any], depth: int) -> Taken:
+        if not {str}.issuperset(map(type, items)):
+            keys = self._list(items, depth)
+            named = {"class": "builtins:dict", "detail": list(keys)}
+            return _with_state(
+                named, self._dict(dict(zip(_texts(keys[0]), items.values(), strict=True)), depth)
+            )
+        forms, parts = dict(items), {}
+        for key, item in items.items():
+            if type(item) not in _SCALARS:
+                try:
+                    forms[key], part = self.take(item, depth)
+                except MisfitError as error:
+                    error.add_step(key)
+                    raise
+                if part:
+                    parts[key] = part
+        return forms, {"parts": parts} if parts else None
+
+    def _record(self, record: RecordClass, value: Any, named: Description, depth: int) -> Taken:
+        visible, hidden = record.split(value)
+        defaults = [name for name, item in visible.items() if _is_default_secret(record, name, item)]
+        if defaults:
+            visible = {name: item for name, item in visible.items() if name not in defaults}
+        forms, parts = self._dict(visible, depth - 1)
+        named["version"] = record.version
+        if unset := record.unset(value):
+            named["unset"] = unset
+        if hidden or defaults:
+            # A replay rebuilds them from what it has restored, in which secrets can't be read.
+            lost = record.lost(restore(forms, parts, record.parsed), hidden)
+            harmless = _SCALARS if record.is_from_sdk else {type(None)}
+            kept = {name: hidden[name] for name in lost if type(hidden[name]) in harmless}
+            named |= {"hidden": True, "kept": kept, "lost": [name for name in lost if name not in kept]}
+        if record.parsed.root is not None:
+            return _with_state(named, (forms["root"], parts and parts["parts"]["root"]))
+        return _with_state(named, (forms, parts))
+
+
+def _is_default_secret(record: RecordClass, name: str, item: Any) -> bool:
+    if type(item) in _SCALARS or not _hidden.is_pydantic_secret(type(item)):
+        return False
+    if (field := record.fields.get(name)) is None:
+        return False
+    if not record.is_model or name in record.required:
+        return is_same(item, field.default)
+    # A factory can need the other fields.
+    try:
+        return is_same(item, field.info.get_default(call_default_factory=True))
+    except (TypeError, ValueError):
+        return False
+
+
+def _with_state(named: Description, state: Taken) -> Taken:
+    if state[1] is not None:
+        named["state"] = state[1]
+    return state[0], named
+
+
+def _texts(keys: list[Any]) -> list[str]:
+    """Distinct texts for the keys of a map: as in JSON, or else numbered. Only people read them."""
+    try:
+        texts = list(map(_encoding.key_text, keys))
+        if len(set(texts)) == len(texts):
+            return texts
+    except (MisfitError, Invalid):
+        pass
+    return [f"{n}: {key}" for n, key in enumerate(keys)]

@@ -44,14 +44,25 @@ class Items:
 
 
 class JobStream:
-    """In place of a stream of gRPC. `finish` runs the job, and returns it. It is called on another thread."""
+    """In place of a stream of gRPC. `finish` runs the job, and returns it. It is called on another thread.
+
+    `leave` is called if the reader leaves before the job has ended or restarted.
+    """
 
     def __init__(
-        self, job_id: str, items: Items, offset: str, finish: Callable[[], sessions.Job], *, is_call: bool
+        self,
+        job_id: str,
+        items: Items,
+        offset: str,
+        finish: Callable[[], sessions.Job],
+        *,
+        is_call: bool,
+        leave: Callable[[], object] | None,
     ) -> None:
         self._items = items
         self._finish = finish
         self._is_call = is_call
+        self._leave = leave
         self._outcome: sessions.Job | Exception | None = None
         self._is_cancelled = False
         self._updates = self._read(job_id, offset)
@@ -61,10 +72,14 @@ class JobStream:
 
     def __next__(self) -> Any:
         update = next(self._updates)
+        if update.restart or update.HasField("end"):
+            self._leave = None
         return pb.ToolChunk(job_update=update.SerializeToString()) if self._is_call else update
 
     def cancel(self) -> None:
-        """End the stream. Its job continues."""
+        """End the stream."""
+        if self._leave is not None and self._outcome is None:
+            self._leave()
         with self._items.changed:
             self._is_cancelled = True
             self._items.changed.notify_all()

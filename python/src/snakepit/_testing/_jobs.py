@@ -160,8 +160,10 @@ class Jobs:
             risks = [*_child_retries.find(self._jobs, job, start)[1], *_risks.find(self._jobs, job, start)]
             return sessions.RetryPlan(from_entry=start, risks=risks, risks_checked=True)
 
-    def stream(self, request: sessions.StreamJobRequest, *, is_call: bool = False) -> JobStream:
-        """The items of a job. Reading them runs what is due, as waiting does."""
+    def stream(
+        self, request: sessions.StreamJobRequest, *, is_call: bool = False, ends_job: bool = False
+    ) -> JobStream:
+        """The items of a job. Reading them runs what is due. With `ends_job`, leaving cancels the job."""
         with self._lock:
             job = self._find(request.session_id, request.name)
 
@@ -170,7 +172,12 @@ class Jobs:
             with self._lock:
                 return self._show(job)
 
-        return JobStream(job.id, job.items, request.offset, finish, is_call=is_call)
+        def cancel() -> None:
+            with self._lock:
+                self._cancel_with_children([job], "")
+
+        leave = cancel if ends_job else None
+        return JobStream(job.id, job.items, request.offset, finish, is_call=is_call, leave=leave)
 
     def has(self, session_id: str, name: str) -> bool:
         """Whether a job has this name, also an ended one."""

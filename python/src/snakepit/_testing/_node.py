@@ -226,8 +226,10 @@ class Node:
             request.metadata["idempotency_key"] = request.job_key
             request.parameters_if_declared["idempotency_key"].CopyFrom(request.parameters["idempotency_key"])
             del request.parameters["idempotency_key"]
+        has_key = "idempotency_key" in request.metadata
         name, _ = self._submit_call(method, request, pb.ChangeCause(principal=caller, node=NODE_ID))
-        return self.jobs.stream(StreamJobRequest(session_id=request.session_id, name=name), is_call=True)
+        job = StreamJobRequest(session_id=request.session_id, name=name)
+        return self.jobs.stream(job, is_call=True, ends_job=not (has_key or _is_limited(spec)))
 
     def close(self) -> None:
         """Clean up the adapter."""
@@ -261,7 +263,10 @@ class Node:
         return _access.checked_principal(dict(method.metadata).get(_methods.PRINCIPAL, self._principal))
 
 
-def _streams_as_job(spec: pb.ToolSpec) -> bool:
+def _is_limited(spec: pb.ToolSpec) -> bool:
     rules = spec.durable
-    is_limited = bool(rules.serial or rules.rate_runs or rules.running_max)
-    return is_limited or (spec.HasField("durable") and spec.supports_streaming)
+    return bool(rules.serial or rules.rate_runs or rules.running_max)
+
+
+def _streams_as_job(spec: pb.ToolSpec) -> bool:
+    return _is_limited(spec) or (spec.HasField("durable") and spec.supports_streaming)

@@ -62,16 +62,19 @@ impl Router {
                 let tool = call.tool().to_owned();
                 // An HTTP client that only knows direct streams would skip `gap` and `restart`, and take the `end` of a
                 // failed job for a success. A key shows that it expects a job.
-                let expects_chunks = context.reads_json
-                    && call.idempotency_key.is_empty()
-                    && self.catalog.is_limited(&tool, &call.pool) == Some(false);
+                let is_unlimited = self.catalog.is_limited(&tool, &call.pool) == Some(false);
+                let expects_chunks =
+                    context.reads_json && call.idempotency_key.is_empty() && is_unlimited;
                 let has_key = !call.idempotency_key.is_empty() || !job_key.is_empty();
                 let principal = call.principal.clone();
                 let (id, updates) = Box::pin(self.stream_as_job(call, job_key, context)).await?;
                 if mode == CallMode::StreamOrJob && !expects_chunks {
-                    return Ok(CallStream::Job(updates));
+                    return Ok(CallStream::Job(match is_unlimited && !has_key {
+                        true => self.end_with_reader(updates, id, principal),
+                        false => updates,
+                    }));
                 }
-                let guard = (!has_key).then(|| self.cancel_on_drop(id, principal));
+                let guard = (!has_key).then(|| self.cancel_on_drop(id, principal, false));
                 job_chunks::to_chunks(tool, updates, guard)
             }
             CallPlan::Direct { .. } if is_resumed(&call) => self.resume(call).await?,

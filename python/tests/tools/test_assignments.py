@@ -1,11 +1,14 @@
 """A tool's assignment fails if another writer has changed the variable since the tool read it."""
 
+import asyncio
 import contextvars
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from snakepit import AsyncSession, Session, errors, sleep, step, testing, tool, workflow
+from tests.support.waiting import WAIT_S
 
 # The same function is a tool in some cases, and a workflow in others.
 pytestmark = pytest.mark.filterwarnings("ignore:the workflow at")
@@ -91,6 +94,59 @@ def test_the_tools_own_threads_are_no_other_writers(shop):
 
     shop.submit(tool, run).result()
     assert shop.session["n"] == "done"
+
+
+@pytest.mark.parametrize("mark", [tool, workflow])
+def test_gathered_increments_conflict_with_each_other_but_not_with_their_caller(shop, mark):
+    async def run(session: AsyncSession):
+        barrier = asyncio.Barrier(3)
+
+        async def increment():
+            before = await session.get("n")
+            await barrier.wait()
+            await session.put("n", before + 1)
+
+        await session.get("n")
+        outcomes = await asyncio.gather(*(increment() for _ in range(3)), return_exceptions=True)
+        await session.put("n", "done")
+        return sum(isinstance(it, errors.Conflict) for it in outcomes)
+
+    assert (shop.submit(mark, run).result(), shop.session["n"]) == (2, "done")
+
+
+@pytest.mark.parametrize("has_context", [False, True])
+def test_increments_on_threads_conflict_with_each_other_but_not_with_their_caller(shop, has_context):
+    def run(session: Session):
+        barrier = threading.Barrier(3)
+
+        def increment():
+            before = session["n"]
+            barrier.wait(WAIT_S)
+            session["n"] = before + 1
+
+        session.get("n")
+        context = contextvars.copy_context if has_context else contextvars.Context
+        with ThreadPoolExecutor(3) as threads:
+            futures = [threads.submit(context().run, increment) for _ in range(3)]
+        session["n"] = "done"
+        return sum(isinstance(it.exception(), errors.Conflict) for it in futures)
+
+    assert (shop.submit(tool, run).result(), shop.session["n"]) == (2, "done")
+
+
+def test_a_task_keeps_no_outdated_read_after_its_own_subtasks(shop):
+    async def run(session: AsyncSession):
+        async def update():
+            await session.get("n")
+            shop.interfere()
+            before = await asyncio.create_task(session.get("n"))
+            await asyncio.create_task(session.put("n", before + 1))
+            await session.put("n", before + 2)
+
+        await asyncio.gather(update())
+
+    shop.submit(tool, run).result()
+    assert shop.session["n"] == 12
 
 
 BETWEEN = {

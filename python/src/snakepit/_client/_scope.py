@@ -5,13 +5,13 @@ from __future__ import annotations
 import copy
 import json
 from collections.abc import Callable, Generator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Generic, TypeVar, get_args
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
 from snakepit._client import _assignments
-from snakepit._running import current
+from snakepit._running import Running, current
 from snakepit._transport import _methods, _status
 from snakepit._transport._methods import A, Metadata, Method, Q
 from snakepit._values._codec import Codec
@@ -71,6 +71,8 @@ class Scope:
     metadata: Metadata = ()
     # In a tool: who has called it.
     caller: str = ""
+    # In a tool that is no workflow: its call.
+    owner: Running | None = field(default=None, compare=False, repr=False)
 
     @property
     def id(self) -> str:

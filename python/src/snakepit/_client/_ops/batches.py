@@ -46,7 +46,7 @@ def get_many(
         raise not_found(missing)
     result: dict[str, Any] = {}
     for name, found in moment.variables.items():
-        _assignments.note_read(scope.id, name, found)
+        _assignments.note_read(scope.owner, scope.id, name, found)
         if found is None:
             result[name] = default
         elif include_metadata:

@@ -80,9 +80,9 @@ def _read_and_note(scope: Scope, name: str, *, bypass_cache: bool = False) -> St
     try:
         found: pb.Variable = yield _read(scope, name, bypass_cache=bypass_cache)
     except VariableNotFoundError:
-        _assignments.note_read(scope.id, name, None)
+        _assignments.note_read(scope.owner, scope.id, name, None)
         raise
-    _assignments.note_read(scope.id, found.name, found)
+    _assignments.note_read(scope.owner, scope.id, found.name, found)
     return found
 
 
@@ -117,7 +117,7 @@ def set_value(
 
 def put(scope: Scope, name: str, value: Any) -> Steps[int]:
     """Set the value. If the variable does not exist, create one that takes values of all types."""
-    if (seen := _assignments.precondition(scope.id, name)) is not None:
+    if (seen := _assignments.precondition(scope.owner, scope.id, name)) is not None:
         try:
             return int((yield _set_or_create(scope, name, value, seen)))
         except Conflict:

@@ -50,8 +50,9 @@ class StopRequest:
 class Running(Protocol):
     """What code inside a call can use."""
 
-    # The id and version of the variables that it has just read, by session and name. See `_assignments`.
-    reads: dict[tuple[str, str], tuple[str, int]]
+    # The id and version of the variables that it has just read, by session and name, and then by reader.
+    # See `_assignments`.
+    reads: dict[tuple[str, str], dict[Any, tuple[str, int]]]
 
     @property
     def is_in_step(self) -> bool:
@@ -209,6 +210,8 @@ class WorkflowStep(Protocol):
 
     # What ends `until_stopped`. None in the cleanup after a stop.
     stop_request: StopRequest | None
+    # The `_nested_calls.Records` of all its tries.
+    key_reads: Any
 
     @property
     def idempotency_key(self) -> str:

@@ -3,14 +3,39 @@
 import asyncio
 import contextlib
 import uuid
+import warnings
 
 import pytest
 
 from snakepit import RetryLater, Session, current_job, durable, errors, step, testing, workflow
+from snakepit.worker._workflows._model import Abort, Verdict
 from tests.tools import test_steps
 from tests.tools.test_steps import postpone_once, result_of
 
 marks = test_steps.marks
+# The same function is a durable tool in some cases, and a workflow in others.
+pytestmark = pytest.mark.filterwarnings("error:the step", "ignore:the workflow at")
+
+REFUSAL = "got no idempotency key"
+WARNING = "got an idempotency key after a call with another key had failed or was skipped"
+
+
+def as_step(function, **options):
+    """A tool that calls the function as a step with two tries."""
+
+    def run():
+        return step(function, retries=1, retry_delay_s=0, **options)()
+
+    return run
+
+
+def outcome_of(run):
+    """The status of a job that succeeds, with time for its retries."""
+    with testing.connect([run]) as client:
+        job = client.create_session("s").submit("run")
+        client.run_jobs(advance_s=60)
+        job.result()
+        return job.status()
 
 
 @pytest.mark.parametrize("is_finished", [False, True])
@@ -34,13 +59,155 @@ def test_a_retry_with_other_arguments_gets_no_second_key(is_finished, is_async, 
                 await result
         postpone_once()
 
-    with (
-        contextlib.nullcontext()
-        if ignore
-        else pytest.raises(errors.ToolError, match="got no idempotency key")
-    ):
+    with contextlib.nullcontext() if ignore else pytest.raises(errors.ToolError, match=REFUSAL):
         result_of(run)
     assert len(keys) == 1
+
+
+@pytest.mark.parametrize("mark", [durable, workflow])
+@pytest.mark.parametrize("count", [1, 12])
+@pytest.mark.parametrize("depth", [0, 1])
+def test_a_nested_call_with_other_arguments_gets_no_key_in_the_next_try(mark, count, depth):
+    keys = []
+    pay = step(lambda token: keys.append(current_job().idempotency_key), name="pay")
+    order = step(lambda token: pay("fixed"), name="order")
+
+    def pay_all():
+        for _ in range(count):
+            (order if depth else pay)(uuid.uuid4().hex)
+        raise ConnectionError
+
+    with warnings.catch_warnings(action="ignore"), pytest.raises(errors.ToolError, match=REFUSAL):
+        outcome_of(mark(as_step(pay_all)))
+    assert len(keys) == count
+
+
+def test_a_manual_retry_of_a_workflow_remembers_the_keys_of_nested_calls():
+    keys = []
+
+    @step
+    def pay(token):
+        keys.append(current_job().idempotency_key)
+        raise ConnectionError
+
+    @workflow(retries=0)
+    def run():
+        step(lambda: pay(uuid.uuid4().hex), name="order")()
+
+    with testing.connect([run]) as client, warnings.catch_warnings(action="ignore"):
+        job = client.create_session("s").submit("run")
+        client.run_jobs()
+        with pytest.raises(errors.ToolError, match=REFUSAL):
+            job.retry(force=True).result()
+    assert len(keys) == 1
+
+
+def test_a_nested_call_after_an_interruption_is_pointed_out():
+    pay = step(lambda: current_job().idempotency_key, name="pay")
+
+    @step
+    def order():
+        key = pay()
+        if current_job().attempt == 1:
+            # Like a crash, this ends the attempt without an entry.
+            raise Abort(Verdict("waiting", wake_ms=1))
+        return key
+
+    @workflow
+    def run():
+        order()
+
+    with pytest.warns(RuntimeWarning, match="after the step around it was interrupted"):
+        outcome_of(run)
+
+
+@pytest.mark.parametrize("mark", [durable, workflow])
+@pytest.mark.parametrize("customers", ["aab", "abc"])
+def test_after_a_failure_an_equal_call_keeps_the_key_and_another_is_pointed_out(mark, customers):
+    keys = []
+
+    @step
+    def charge(customer):
+        keys.append(current_job().idempotency_key)
+        if len(keys) == 1:
+            raise ConnectionError
+
+    def bill():
+        for customer in customers:
+            with contextlib.suppress(ConnectionError):
+                charge(customer)
+
+    is_failover = customers == "abc"
+    with warnings.catch_warnings(action="ignore"):
+        assert (WARNING in outcome_of(mark(as_step(bill))).reason) == is_failover
+    assert len(set(keys)) == len(set(customers))
+
+
+def test_a_retry_that_changes_only_a_later_call_is_pointed_out():
+    pay = step(lambda token: current_job().idempotency_key, name="pay")
+
+    def run():
+        pay("fixed")
+        pay(uuid.uuid4().hex)
+        postpone_once()
+
+    with pytest.warns(RuntimeWarning, match=WARNING):
+        result_of(run)
+
+
+def test_calling_a_failed_step_again_replays_the_steps_inside_it():
+    keys = []
+    pay = step(lambda: keys.append(current_job().idempotency_key), name="pay")
+
+    @step
+    def order():
+        pay()
+        raise ConnectionError
+
+    def run():
+        for _ in range(2):
+            with contextlib.suppress(ConnectionError):
+                order()
+
+    result_of(run)
+    assert len(keys) == 1
+
+
+def test_two_functions_with_one_name_are_refused_before_the_second_runs():
+    runs = []
+
+    def run():
+        step(lambda: runs.append("first"), name="ask")()
+        step(lambda: runs.append("second"), name="ask")()
+
+    with pytest.raises(errors.ToolError, match="two functions are both the step ask"):
+        result_of(run)
+    assert runs == ["first"]
+
+
+@pytest.mark.parametrize("each_call", [None, False])
+def test_a_closure_does_not_get_the_result_of_another(each_call):
+    def asker(model):
+        @step(each_call=each_call)
+        def ask():
+            if model == "down":
+                raise ConnectionError
+            return model
+
+        return ask
+
+    def run():
+        with contextlib.suppress(ConnectionError):
+            return asker("down")()
+        answer = asker("up")()
+        postpone_once()
+        return f"fallback: {answer}"
+
+    if each_call is None:
+        assert result_of(run) == "fallback: up"
+    else:
+        with pytest.raises(errors.ToolError, match="two functions"):
+            result_of(run)
 
 
 @pytest.mark.parametrize("failing", [0, 2, 9, 10, 12])
@@ -75,7 +242,7 @@ def test_a_replayed_step_stands_for_the_calls_inside_it():
 
 
 @pytest.mark.parametrize("count", [1000, 1001])
-def test_reading_keys_does_not_lower_the_limit_of_steps(count):
+def test_a_call_that_reads_its_key_counts_twice_toward_the_limit(count):
     pay = step(lambda: current_job().idempotency_key, name="pay")
 
     def run():

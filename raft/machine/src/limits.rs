@@ -80,7 +80,7 @@ pub const JOB_WAITERS_MAX: usize = 1_000;
 pub const JOBS_WOKEN_MAX: usize = 4_000;
 /// Maximum number of jobs that one command stops.
 pub const JOBS_STOPPED_MAX: usize = 256;
-/// Maximum number of stored steps of a job.
+/// Number of steps that a job can store even if all of them read their idempotency key.
 pub const JOB_STEPS_MAX: usize = 1_000;
 /// Maximum number of entries in a workflow's journal. Nodes have a lower, configurable limit.
 pub const JOURNAL_ENTRIES_MAX: u32 = 100_000;

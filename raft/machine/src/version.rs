@@ -158,6 +158,14 @@ impl Version {
         self.0 >= 18
     }
 
+    /// Maximum number of stored steps of a job. The worker records each call that reads its idempotency key as an extra step.
+    pub(crate) fn job_steps_max(self) -> usize {
+        match self.0 >= 18 {
+            true => 2 * crate::JOB_STEPS_MAX,
+            false => crate::JOB_STEPS_MAX,
+        }
+    }
+
     /// A cron job takes over the due run of the one that it replaces.
     pub(crate) fn keeps_due_runs(self) -> bool {
         self.0 >= 18

@@ -18,6 +18,8 @@ use crate::replica::sealing::{decrypt_bytes, step_aad};
 /// How much of the log one request may search, in bytes. An event counts as at least `EVENT_BYTES_MIN`.
 const SEARCH_BYTES_MAX: usize = 64 << 20;
 const EVENT_BYTES_MIN: usize = 4 << 10;
+/// The name under which a worker records that a call has read its idempotency key. That is no step of the user's.
+const KEY_RECORD: &str = "read its idempotency key";
 
 /// Adds the latest steps, oldest first. The caller must have checked that its client may see the job's values.
 pub(super) fn add_steps(
@@ -42,6 +44,7 @@ pub(super) fn add_steps(
                         budget.saturating_sub(event.payload.encoded_len().max(EVENT_BYTES_MIN));
                     if let Payload::JobStepStored(step) = &event.payload
                         && step.submitted == row.submitted
+                        && step.step != KEY_RECORD
                     {
                         found.push(describe(event, step, start.attempt, key));
                     }

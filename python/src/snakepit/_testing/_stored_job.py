@@ -12,8 +12,9 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._running import StopRequest
 from snakepit._testing._job_streams import Items
 from snakepit._testing._journals import Journal
+from snakepit.worker._calls import _key_reads
 
-_STEPS_MAX: Final = 1000
+_STEPS_MAX: Final = 2000
 
 
 @dataclass(eq=False)
@@ -84,7 +85,8 @@ class Stored:
             raise errors.Invalid(message, hint="use larger steps, or split the job")
         if stored is None:
             self.steps[request.digest] = request.result
-            self.timeline.append(sessions.JobStep(name=request.step, attempt=self.shown.attempt))
+            if request.step != _key_reads.RECORD:
+                self.timeline.append(sessions.JobStep(name=request.step, attempt=self.shown.attempt))
         return sessions.PutStepResponse(existed=stored is not None)
 
     def check_own_name(self, request: sessions.CommitRequest, *, ends_job: bool) -> None:

@@ -216,8 +216,8 @@ class CurrentJob(_Stoppable):
 
     Pass `idempotency_key` to external systems so that they can deduplicate side effects. The key is stable
     across attempts and `Job.retry`, and each run of a cron job gets a new one. Each call of a step has its
-    own key. Outside a workflow, that depends on the step's arguments, and reading it fails a retry that
-    has changed them. In a workflow, only steps may read it.
+    own key. Unless a workflow's function has made the call, that key depends on the step's arguments, and
+    reading it fails a retry that has changed them. In a workflow, only steps may read it.
     """
 
     id: str

@@ -8,9 +8,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
+import json
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NoReturn, TypedDict
+from typing import Any, Final, NoReturn, TypedDict, cast
 
 import pydantic_ai as ai
 from pydantic_ai.agent import AbstractAgent
@@ -23,7 +24,7 @@ from pydantic_ai.capabilities import (
 )
 from pydantic_ai.models import ModelRequestContext
 
-from snakepit._running import workflow_body, workflow_step
+from snakepit._running import current, has_safe_defaults, workflow_body, workflow_step
 from snakepit._tools._durable import current_job
 from snakepit._tools._workflow import obstacles
 from snakepit.integrations._pydantic_ai import messages, outcomes, results, telemetry
@@ -39,7 +40,7 @@ from snakepit.integrations._pydantic_ai.events import EventSteps
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
 from snakepit.integrations._pydantic_ai.runs import calling_step
 from snakepit.integrations._pydantic_ai.workflow import LastResort, WorkflowSteps, is_recorded
-from snakepit.worker._calls._step_runs import mark_tool
+from snakepit.worker._calls._step_runs import StepRuns, mark_tool, repeat_effect
 from snakepit.worker._jobs._steps import step
 from snakepit.worker._workflows._model import OWN_BRANCH
 
@@ -153,7 +154,7 @@ class SnakepitSteps(AbstractCapability[Any]):
         if ctx.tool_call_approved and call.tool_call_id not in run.decided:
             # A handler has approved the call during the run.
             await record_decision(_last_response(ctx), call, ai.ToolApproved(), None)
-        return await run.execute(ctx, f"tool {tool_def.name}", call.tool_call_id, lambda: handler(args))
+        return await run.execute(ctx, f"tool {tool_def.name}", call, lambda: handler(args))
 
     async def wrap_output_process(
         self, ctx: ai.RunContext[Any], *, output_context: Any, output: Any, handler: Any
@@ -229,6 +230,8 @@ class _Run:
         self._ledger = Ledger(ctx)
         # The tool calls that don't know yet whether they are replayed.
         self._looking_up: set[object] = set()
+        # By tool and arguments: the effect keys of the calls that have asked the model to try again.
+        self._retried: dict[tuple[str, str], list[bytes]] = {}
         # The calls of the latest response whose decisions are recorded.
         self.decided: set[str] = set()
         # Whether the latest response was stored without effects. Its output code was no step then, and making
@@ -274,19 +277,25 @@ class _Run:
         return response
 
     async def execute(
-        self, ctx: ai.RunContext[Any], name: str, call_id: str, tool: Callable[[], Awaitable[Any]]
+        self, ctx: ai.RunContext[Any], name: str, part: ai.ToolCallPart, tool: Callable[[], Awaitable[Any]]
     ) -> Any:
         call = _Call(tool, name)
+        # Like a step that is called again after it has failed, such a call keeps its idempotency key.
+        identity = (name, json.dumps(part.args_as_dict(), sort_keys=True, default=repr))
+        retried = self._retried.setdefault(identity, [])
+        failed_key = retried.pop(0) if retried else None
 
         async def execute(_call_id: str) -> Any:
             mark_tool()
+            key = repeat_effect(failed_key)
             await self._wait_for_replays(call)
             with self._ledger.record(ctx, name) as effects:
                 outcome, value = await call.run()
-            return await results.fit([outcome, results.for_model(value), effects], name)
+            keys = [key.hex()] if outcome == "retry" and has_safe_defaults() else []
+            return await results.fit([outcome, results.for_model(value), effects, *keys], name)
 
         async with self._lookup(call):
-            stored = await step(execute, name=name, each_call=True)(call_id)
+            stored = await step(execute, name=name, each_call=True)(part.tool_call_id)
             outcome, value, *rest = await results.resolve(stored)
             if not call.has_run:
                 # Some stored results are pairs, without effects.
@@ -294,9 +303,15 @@ class _Run:
                 self._ledger.replay(ctx, name, effects)
                 if outcome == "returned" and "usage" not in effects:
                     self._ledger.add_usage(ctx, ai.RunUsage(tool_calls=1))
+        runs: StepRuns = cast("Any", current.get()).steps
+        if failed_key is not None:
+            runs.calls.add(failed_key)
+        for key in map(bytes.fromhex, rest[1:]):
+            retried.append(key)
+            runs.calls.add(key, has_failed=True)
         if outcome == "needs approval" and ctx.tool_call_approved and not call.has_run:
             # This attempt has skipped the run that asked.
-            return await self.execute(ctx, name, call_id, tool)
+            return await self.execute(ctx, name, part, tool)
         return call.deliver(outcome, value)
 
     async def process_output(self, ctx: ai.RunContext[Any], process: Callable[[], Awaitable[Any]]) -> Any:

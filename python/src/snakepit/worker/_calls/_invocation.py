@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from snakepit._client import _assignments
@@ -146,7 +147,7 @@ class Invocation:
         # What an atomic tool can read without a request, until it ends.
         self.sent: Sent | None = None
         self.secrets: set[str] = set()
-        self.reads: dict[tuple[str, str], tuple[str, int]] = {}
+        self.reads: dict[tuple[str, str], dict[Any, tuple[str, int]]] = {}
         # Created for the first printed text.
         self.output: CallOutput | None = None
 
@@ -162,16 +163,18 @@ class Invocation:
 
     @property
     def is_in_step(self) -> bool:
-        """Whether the calling code is part of a step."""
+        """Whether the calling code is part of a step. A thread without the job's context may be."""
+        if current.get() is None and self.job is not None and self.steps.running:
+            return True
         return workflow_step.get() is not None or any(enclosing_steps())
 
     def step_idempotency_key(self, *, is_read: bool = False) -> str | None:
         """The key of the step that the calling code is part of, if that has its own. Only for jobs."""
         if (step := workflow_step.get()) is not None:
-            return _nested_calls.idempotency_key(step)
+            return _nested_calls.idempotency_key(step, self.steps.trail, is_read=is_read)
         key = self.steps.idempotency_key()
         if key is not None and is_read:
-            # A property can't await. This blocks an event loop only in the first few calls of a step.
+            # A property can't await. This blocks an event loop for one write, once in each call of a step.
             self.key_reads.note(self.callbacks.session(self)._sender.run)
         return key
 
@@ -191,6 +194,7 @@ class Invocation:
         if self._session is None:
             session = self.callbacks.session(self)
             session._sender.transport = self._for_tool(session._sender.transport, WriteGuard)
+            session._scope = self._owned(session._scope)
             self._session = session
         return self._session
 
@@ -199,7 +203,11 @@ class Invocation:
         """The caller's session for asyncio."""
         session = self.callbacks.async_session(self)
         session._sender.transport = self._for_tool(session._sender.transport, AsyncWriteGuard)
+        session._scope = self._owned(session._scope)
         return session
+
+    def _owned(self, scope: Scope) -> Scope:
+        return scope if self.entry.is_workflow else replace(scope, owner=self)
 
     @property
     def transport(self) -> Transport:

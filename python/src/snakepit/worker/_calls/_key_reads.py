@@ -1,107 +1,111 @@
-"""Stops a retry outside a workflow from repeating an effect under another idempotency key.
+"""Keeps a repeated call of a step from having its effect again under another idempotency key.
 
-A step's key depends on its arguments, so `charge(fresh_token())` gets a new one in each attempt. The first
-calls of a step that read their key leave a record among the job's stored steps, before they get the key.
-A later attempt that makes none of these calls again gets no key for another call.
+A call's key depends on its arguments, so `charge(fresh_token())` gets a new one in each try. Its position
+would be no better: in a loop over the unpaid customers, a retry would give the second one the first one's
+key. So each call that reads its key is recorded, and `check` compares it with the step's other calls.
 """
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
+import itertools
 import json
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Final
 
 from snakepit._client._scope import Steps
 from snakepit._proto.session_v1_pb2 import StepResult
+from snakepit._running import warn_once
 from snakepit._tools._durable import mark_final
 from snakepit._values import _tool_values
 from snakepit.errors import Invalid, Refused
-from snakepit.worker._calls._step_runs import StepRuns, enclosing_steps
+from snakepit.worker._calls._step_runs import Calls, StepRun, StepRuns, enclosing_steps
+from snakepit.worker._calls._trail import Trail
 
+# Nodes know this name, and leave such steps out of a job's timeline.
 RECORD: Final = "read its idempotency key"
-# For each step, because records count as stored steps.
-_RECORDS_MAX: Final = 10
+# The recorded keys of one caller's calls of one step, as an ordered set.
+Keys = dict[bytes, None]
 
 
-@dataclass(slots=True)
-class _Records:
-    """Each record has the key of a call, and then those of the steps around the call."""
+def check(name: str, keys: Keys, calls: Calls, trail: Trail) -> None:
+    """Judge a call that is about to get a new key, after the calls that had `keys`.
 
-    earlier: list[list[bytes]]
-    keys: set[bytes]
+    Raises Refused if this try has repeated none of those. If one of them has failed, or the latest is still
+    missing, the new call may be a failover or the next item of a loop. Both look alike, so that is a warning.
+    """
+    if not keys:
+        return
+    has_latest = next(reversed(keys)) in calls.begun
+    if not has_latest and calls.begun.isdisjoint(keys):
+        message = (
+            f"the step {name} got no idempotency key, because an earlier try used one with other arguments, "
+            "so its effect could happen twice"
+        )
+        hint = (
+            "compute the arguments in a step, list those that vary in ignore=, or read the key outside the "
+            "step and pass it on; check what this job has done before you submit another"
+        )
+        raise mark_final(Refused(message, hint=hint))
+    if not has_latest or not keys.keys().isdisjoint(calls.failed):
+        warn(name, "after a call with another key had failed or was skipped", trail)
+
+
+def warn(name: str, when: str, trail: Trail) -> None:
+    """Show on the job that a call may have repeated an effect."""
+    subject = f"the step {name} got an idempotency key"
+    message = (
+        f"{subject} {when}, so a repetition with other arguments may have had its effect twice; "
+        "hint: to keep one key, read it outside the step and pass it on; in a loop, catch failures inside "
+        "the step"
+    )
+    warn_once(message)
+    trail.add_loss(message, subject)
 
 
 class KeyReads:
-    """The calls of a job's steps that have read their key, as far as one attempt knows them."""
+    """The records of a job that is no workflow. They are stored steps, numbered for each step and caller."""
 
     def __init__(self, runs: StepRuns) -> None:
         self._runs = runs
         self._lock = threading.Lock()
-        self._by_step: dict[str, _Records] = {}
-        self._excused = 0
-
-    def excuses(self, error: Invalid) -> bool:
-        """Whether the job has no room for a result only because of the records."""
-        if "steps, which is the limit" not in str(error):
-            return False
-        self._excused += 1
-        return self._excused <= self._count()
-
-    def _count(self) -> int:
-        known = self._by_step.copy().values()
-        earlier = sum(len(records.earlier) for records in known)
-        unread = max(0, self._runs.trail.earlier.count(RECORD) - earlier)
-        return unread + sum(len(records.keys) for records in known)
+        self._keys: dict[bytes, Keys] = {}
 
     def note(self, send: Callable[[Steps[Any]], Any]) -> None:
-        """Record that the calling step reads its key. Raises Refused if it seems to have had another one."""
-        run, *outer = enclosing_steps()
-        # The arguments of an agent's tool come from the stored answer of its model.
-        if run.is_tool:
-            return
+        """Record that the calling step reads its key, which also depends on the steps around it."""
         with self._lock:
-            if (records := self._by_step.get(run.name)) is None:
-                earlier = send(self._read(run.name))
-                records = self._by_step[run.name] = _Records(earlier, {keys[0] for keys in earlier})
-            # After the last record, this call may be one that has none.
-            if run.key in records.keys or len(records.keys) >= _RECORDS_MAX:
-                return
-            if records.earlier and not any(self._is_repeated(*keys) for keys in records.earlier):
-                raise self._refuse(run.name)
-            value, _ = _tool_values.encode([it.key.hex() for it in (run, *outer)])
-            key = _record_key(run.name, len(records.keys))
-            # The job may have no room left.
-            with contextlib.suppress(Invalid):
-                send(self._runs.stored.put(key, RECORD, StepResult(value=value)))
-                records.keys.add(run.key)
+            for run in reversed(list(enclosing_steps())):
+                send(self._record(run))
 
-    def _read(self, name: str) -> Steps[list[list[bytes]]]:
-        records: list[list[bytes]] = []
+    def _record(self, run: StepRun) -> Steps[None]:
+        runs = self._runs
+        prefix = (b"" if run.parent is None else run.parent.effect_key) + run.name.encode()
+        if (keys := self._keys.get(prefix)) is None:
+            keys = self._keys[prefix] = yield from self._load(prefix)
+        if run.effect_key in keys:
+            return
+        try:
+            check(run.name, keys, run.siblings, runs.trail)
+        except Refused as error:
+            runs.refusal, runs.has_failed = error, True
+            raise
+        value, _ = _tool_values.encode(run.effect_key.hex())
+        # A job without room can't store the step's result either, which reports the limit.
+        with contextlib.suppress(Invalid):
+            yield from runs.stored.put(_record_key(prefix, len(keys)), RECORD, StepResult(value=value))
+        keys[run.effect_key] = None
+
+    def _load(self, prefix: bytes) -> Steps[Keys]:
+        keys: Keys = {}
         stored = self._runs.stored
-        while stored.has_earlier_steps and (
-            found := (yield from stored.get(_record_key(name, len(records))))
-        ):
-            records.append([bytes.fromhex(key) for key in json.loads(found.value.value)])
-        return records
-
-    def _is_repeated(self, key: bytes, *outer_keys: bytes) -> bool:
-        """Whether this attempt has made a call again, or has replayed a step around it."""
-        return key in self._runs.begun or not self._runs.replayed.isdisjoint((key, *outer_keys))
-
-    def _refuse(self, name: str) -> Refused:
-        error = Refused(
-            f"the step {name} got no idempotency key, because an earlier attempt used one with other "
-            "arguments, so its effect could happen twice",
-            hint="compute the arguments in a step, list those that vary in ignore=, or read the key outside "
-            "the step and pass it on; check what this job has done before you submit another",
-        )
-        self._runs.refusal, self._runs.has_failed = mark_final(error), True
-        return error
+        for number in itertools.count() if stored.has_earlier_steps else ():
+            if (found := (yield from stored.get(_record_key(prefix, number)))) is None:
+                break
+            keys[bytes.fromhex(json.loads(found.value.value))] = None
+        return keys
 
 
-def _record_key(name: str, number: int) -> bytes:
-    return hashlib.sha256(f"{RECORD}/{number}/{name}".encode()).digest()
+def _record_key(prefix: bytes, number: int) -> bytes:
+    return hashlib.sha256(b"%b/%d/%b" % (RECORD.encode(), number, prefix)).digest()

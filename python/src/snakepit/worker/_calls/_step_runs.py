@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from snakepit._client._draft import Operation
 from snakepit._client._transaction import AsyncTransaction, Transaction
@@ -35,13 +35,37 @@ _ERRORS_MAX: Final = 1000
 _FORMER_KEYS_MAX: Final = 64
 
 
+class Origin(NamedTuple):
+    """What tells functions with the same name apart: their code, and the scalars that they have captured."""
+
+    code: object = None
+    captured: tuple[object, ...] = ()
+
+
+@dataclass(slots=True)
+class Calls:
+    """The step calls that one try of a step or job has made itself, by their effect keys."""
+
+    begun: set[bytes] = field(default_factory=set)
+    failed: set[bytes] = field(default_factory=set)
+
+    def add(self, key: bytes, *, has_failed: bool = False) -> None:
+        """Note a call, which replaces any earlier one with its key."""
+        self.begun.add(key)
+        (self.failed.add if has_failed else self.failed.discard)(key)
+
+
 @dataclass(eq=False, slots=True)
 class StepRun:
     """One call of a step. `parent` is the step that has made it."""
 
     key: bytes
     parent: StepRun | None
-    name: str = ""
+    name: str
+    siblings: Calls
+    # The source of its idempotency key. It differs from `key` only if an agent repeats a tool's call.
+    effect_key: bytes = b""
+    children: Calls = field(default_factory=Calls)
     writes: StepWrites = field(default_factory=StepWrites)
     # Whether it has done something that a replay would lose. Jobs with `safe_defaults` refuse that instead.
     is_unstorable: bool = False
@@ -81,6 +105,15 @@ def mark_tool() -> None:
         run.is_tool = True
 
 
+def repeat_effect(key: bytes | None) -> bytes:
+    """Give the calling step the effect key of a failed call, if there is one. Returns its effect key."""
+    run = next(enclosing_steps())
+    if key is not None:
+        run.effect_key = key
+        run.siblings.add(key)
+    return run.effect_key
+
+
 class StepRuns:
     """The state that the steps of an attempt share, across threads and tasks."""
 
@@ -92,9 +125,8 @@ class StepRuns:
         self.running: set[StepRun] = set()
         self.trail = Trail()
         self._keys: set[bytes] = set()
-        # The keys of all its calls, including the failed ones, and the keys that have had a result.
-        self.begun: set[bytes] = set()
-        self.replayed: set[bytes] = set()
+        self._origins: dict[bytes, Origin] = {}
+        self._calls = Calls()
         self._lock = threading.Lock()
         self.has_failed = False
         self._errors: deque[Exception] = deque(maxlen=_ERRORS_MAX)
@@ -118,7 +150,15 @@ class StepRuns:
         # When the job last yielded an item or finished a tool.
         self.active_at = 0.0
 
-    def begin(self, digest: bytes, *, each_call: bool, name: str = "") -> StepRun:
+    @property
+    def calls(self) -> Calls:
+        """The calls that the calling step, or else the attempt, has made."""
+        run = _innermost.get()
+        return self._calls if run is None else run.children
+
+    def begin(
+        self, digest: bytes, *, each_call: bool, name: str = "", origin: Origin | None = None
+    ) -> StepRun:
         """Give a call its key. With `each_call`, that is the first one which no equal call has taken."""
         _refuse_if_abandoned()
         parent = _innermost.get()
@@ -126,16 +166,25 @@ class StepRuns:
             if self.wait is not None:
                 raise suspension(self.wait.message)
             raise Refused("the step did not run, because its attempt has already failed")
+        first_key = effect_key = digest
         if each_call and parent is not None:
             # A replay of the parent skips this call, which must not renumber the calls outside it.
-            digest = nested_key(parent.key, digest)
+            first_key, effect_key = nested_key(parent.key, digest), nested_key(parent.effect_key, digest)
+        if origin is None or not self.safe_defaults:
+            origin = Origin()
         with self._lock:
-            run = StepRun(digest, parent, name)
-            while each_call and run.key in self._keys:
+            run = StepRun(first_key, parent, name, self.calls)
+            first = self._origins.get(first_key, origin)
+            if first.code != origin.code or (first != origin and not each_call):
+                problem = f"two functions are both the step {name}, so one could get the other's result"
+                raise mark_final(Refused(problem, hint='give each its own name: step(function, name="…")'))
+            while each_call and (run.key in self._keys or self._origins.get(run.key, origin) != origin):
                 run.number += 1
-                run.key = _numbered(digest, run.number)
+                run.key = _numbered(first_key, run.number)
             self._keys.add(run.key)
-            self.begun.add(run.key)
+            self._origins[run.key] = origin
+            run.effect_key = _numbered(effect_key, run.number)
+            run.siblings.add(run.effect_key)
         for outer in enclosing_steps():
             outer.nested_keys.append(run.key)
         return run
@@ -144,6 +193,8 @@ class StepRuns:
         """Prepare another try of a step. Like a later attempt, it replays the nested steps that finished."""
         with self._lock:
             self._keys.difference_update(run.nested_keys)
+            for key in run.nested_keys:
+                self._origins.pop(key, None)
         run.nested_keys.clear()
 
     def is_taken(self, key: bytes) -> bool:
@@ -165,7 +216,7 @@ class StepRuns:
         run = _innermost.get()
         if run is None or self._job is None or not self.safe_defaults:
             return None
-        return hashlib.sha256(self._job.idempotency_key.encode() + run.key).hexdigest()[:32]
+        return hashlib.sha256(self._job.idempotency_key.encode() + run.effect_key).hexdigest()[:32]
 
     def set_former_keys(self, run: StepRun, digests: list[bytes], *, each_call: bool) -> None:
         """Note which keys `begin` would have given a call with these digests, unless a call has them now."""
@@ -185,11 +236,14 @@ class StepRuns:
         except BaseException as error:
             # If the tool tries again, that call takes this one's place, and a later attempt replays it here.
             self._keys.discard(run.key)
+            if self.safe_defaults:
+                self.begin_retry(run)
             self.stored.require_lookup()
             if isinstance(error, Exception):
                 self._errors.append(error)
             if self.wait is None:
                 self.note_effect("failure", run.name)
+                run.siblings.add(run.effect_key, has_failed=True)
             raise
         finally:
             if run.is_tool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter, deque
-from collections.abc import Reversible
+from collections.abc import Reversible, Sequence
 from typing import Final
 
 from snakepit.worker._workflows._matching import fits
@@ -49,6 +49,8 @@ class Remainder:
         self.dropped: dict[str, Outcome] = {}
         # By key: the dropped starts of steps that hadn't succeeded, and haven't begun again.
         self._unfinished: dict[str, Entry] = {}
+        # By key: the `key_reads` of a step's latest failure that is not replayed.
+        self.key_reads: dict[str, Sequence[str]] = {}
         self._began_ms = history.began_ms
         # The function's clock after the last entry. New code gets the current time. Code that a cut repeats
         # gets the same as before, so that its calls keep their keys.
@@ -58,6 +60,7 @@ class Remainder:
             self._apply(entry)
 
         self.retries = history.retries
+        self.key_reads.update((it.key, it.key_reads) for it in self.retries.values())
         self.new_cut = self._plan_retry(history) if history.is_retried and self.entries else None
         if self.new_cut is not None:
             self._apply(self.new_cut)
@@ -115,3 +118,5 @@ class Remainder:
             self.dropped[entry.key] = entry.outcome
             if entry.kind in (*RUNS_CODE, "ask"):
                 self._carried[entry.start] = entry.outcome
+        else:
+            self.key_reads[entry.key] = entry.key_reads

@@ -77,6 +77,7 @@ _STATE_FIELDS: Final = (
     "saw_stop",
     "resumed_ms",
     "jobs",
+    "key_reads",
 )
 _state_of: Final = operator.attrgetter(*_STATE_FIELDS)
 _STATE_ENCODER: Final = json.JSONEncoder(separators=(",", ":"))

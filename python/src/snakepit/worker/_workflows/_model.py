@@ -13,6 +13,7 @@ from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto.events_v1_pb2 import WaitCondition
 from snakepit._values import _tool_values
 from snakepit._values._telemetry_events import Unwind
+from snakepit.worker._calls._nested_calls import Records
 
 # A session operation has one entry. Steps and relays run code, and the others wait; they have a start and an
 # end. A relay submits a job to another session, and can't be cancelled.
@@ -243,6 +244,7 @@ class StepCall(Operation):
     # The engine sets the rest. Its latest failed try, and whether that was in this attempt.
     retry: Entry | None = None
     has_just_failed: bool = False
+    key_reads: Records = field(default_factory=Records)
     # How often a cut has dropped its success.
     repeats: int = 0
     # Whether it began after the workflow had learned of a stop.
@@ -292,6 +294,8 @@ class Entry:
     tries: int = 0
     failures: int = 0
     is_polling: bool = False
+    # After a step's failed try: see `_nested_calls`.
+    key_reads: Sequence[str] = ()
     # The code that wrote it, if that is known.
     release: str = ""
     # With an outcome: `Operation.sources`. The node applies their subjects' keys and their read rules to it.

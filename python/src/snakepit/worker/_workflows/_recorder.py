@@ -368,6 +368,8 @@ class Recorder:
             entry.start = operation.number
             entry.is_cancelled = operation.is_cancelled
             entry.jobs = () if entry.start else operation.jobs
+        if isinstance(operation, StepCall) and entry.outcome is not None and entry.outcome.status != "ok":
+            entry.key_reads = operation.key_reads.stored()
         if operation is None or changes is None:
             self._journal.stage(entry, operation)
         else:

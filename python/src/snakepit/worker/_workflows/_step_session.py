@@ -48,6 +48,7 @@ class StepSession:
         self._journal = journal
         self._name = step.name
         self._key = step.effect_key
+        self.key_reads = step.key_reads
         self._invocation = invocation
         self.stop_request = None if step.is_cleanup else invocation.stop_request
         # The changes of each variable. Reads aren't validated, so these are merged on an empty session.

@@ -3,9 +3,7 @@ use serde::{Deserialize, Serialize};
 use crate::commands::call::{check_digest, check_size};
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{
-    Answer, JOB_STEPS_MAX, JobRows as _, OPEN_EPOCH, Payload, Reason, Rejection, Rows, stored,
-};
+use crate::{Answer, JobRows as _, OPEN_EPOCH, Payload, Reason, Rejection, Rows, stored};
 
 /// Store the result of a step for the job whose attempt sends this. The first result for a digest stays, so a copy does no
 /// harm.
@@ -13,7 +11,7 @@ use crate::{
 /// The answer is [`Answer::Done`], which says whether the step had a result before. The rejections are:
 ///
 /// - `Fenced`: the sender is no running attempt of a job in this session.
-/// - `Invalid`: a field breaks its rule, or the job has [`JOB_STEPS_MAX`] steps.
+/// - `Invalid`: a field breaks its rule, or the job has no room for another step.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutStep {
     /// The job's session.
@@ -54,9 +52,10 @@ impl CommandBody for PutStep {
         if steps.contains_key(&self.digest) {
             return Ok(Decision::unchanged(Answer::Done { existed: true }));
         }
-        if steps.len() >= JOB_STEPS_MAX {
+        let steps_max = context.version.job_steps_max();
+        if steps.len() >= steps_max {
             return Err(Rejection::invalid(format!(
-                "job {} has stored {JOB_STEPS_MAX} steps, which is the limit; hint: use larger steps, or split the job",
+                "job {} has stored {steps_max} steps, which is the limit; hint: use larger steps, or split the job",
                 job.id()
             ))
             .because(Reason::TooLarge)

@@ -143,7 +143,7 @@ fn steps_survive_a_retry_and_go_with_their_job() {
 fn the_first_result_of_a_step_stays_and_their_number_is_limited() {
     let mut machine = with_jobs(vec![job("a")]);
     let attempt = machine.start(T0, "a", ONCE);
-    for number in 0..JOB_STEPS_MAX {
+    for number in 0..2 * JOB_STEPS_MAX {
         assert_eq!(
             put(&mut machine, &attempt, number).outcome,
             Ok(Answer::Done { existed: false })
@@ -153,6 +153,6 @@ fn the_first_result_of_a_step_stays_and_their_number_is_limited() {
         put(&mut machine, &attempt, 0).outcome,
         Ok(Answer::Done { existed: true })
     );
-    let last = put(&mut machine, &attempt, JOB_STEPS_MAX);
-    assert_refused(&last, RejectionKind::Invalid, "1000 steps");
+    let last = put(&mut machine, &attempt, 2 * JOB_STEPS_MAX);
+    assert_refused(&last, RejectionKind::Invalid, "2000 steps");
 }

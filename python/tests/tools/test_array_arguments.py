@@ -14,8 +14,9 @@ from numpy.typing import NDArray
 from typing_extensions import TypeAliasType
 
 from snakepit import testing
+from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit.errors import Invalid
-from tests.support.arguments import received
+from tests.support.arguments import received, receiver
 from tests.support.models import Page, Sample, returning
 
 DATES = np.array(["2026-02-28T01:02:03.123456789", "NaT"], "M8[ns]")
@@ -46,11 +47,11 @@ def test_lists_become_arrays() -> None:
     array = received(np.ndarray, [[1, 2], [3, 4]])
     assert (array.dtype, array.sum()) == (np.int64, 10)
     assert received(list[np.ndarray], [[1, 2]])[0].max() == 2
-    for value in (5, None, {"a": 1}):
-        assert received(np.ndarray, value) == value
-    for wrong in ("a", [[1], [1, 2]]):
-        with pytest.raises(Invalid, match="argument given is not a valid ndarray: "):
+    for wrong in (5, None, "a", {"a": 1}):
+        with pytest.raises(Invalid, match="argument given: expected a list"):
             received(np.ndarray, wrong)
+    with pytest.raises(Invalid, match="argument given is not a valid ndarray: "):
+        received(np.ndarray, [[1], [1, 2]])
 
 
 Vector = NDArray[np.float32]
@@ -77,7 +78,7 @@ class Scan:
         (TypeAliasType("Embedding", Vector), [1], lambda x: x),
         (dict[str, list[Vector]], {"a": [[1]]}, lambda x: x["a"][0]),
         (Iterable[Vector], [[1]], lambda x: x[0]),
-        (Batch, {"vectors": [[1]]}, lambda x: x["vectors"][0]),
+        (Batch, {"vectors": [[1]], "size": 1}, lambda x: x["vectors"][0]),
         (Page[Vector], {"items": [[1]]}, lambda x: x.items[0]),
         (Sample, {"sampleId": 1, "vector": [1]}, lambda x: x.vector),
     ],
@@ -105,7 +106,10 @@ def test_an_infinity_is_no_overflow() -> None:
     assert received(Vector, [np.inf, np.nan, 0.1]).dtype == np.float32
 
 
-def test_only_the_arrays_of_unconverted_types_are_converted() -> None:
+def test_earlier_jobs_convert_only_the_arrays_of_some_types() -> None:
+    def received(hint: Any, value: Any) -> Any:
+        return receiver(hint, JobAttempt(safe_defaults=False))(value)
+
     batch = received(Batch, {"vectors": [[1]], "size": "007"})
     assert (batch["vectors"][0].dtype, batch["size"]) == (np.float32, "007")
     (scan,) = received(Page[Scan], {"items": [{"image": [1]}]}).items
@@ -127,7 +131,7 @@ def test_tensors(monkeypatch: pytest.MonkeyPatch) -> None:
 
         def __init__(self, data: Any, dtype: Any = None) -> None:
             self.data = np.array(data, dtype)
-            self.dtype = f"torch.{self.data.dtype}"
+            self.dtype, self.shape = f"torch.{self.data.dtype}", self.data.shape
 
         def tolist(self) -> Any:
             return self.data.tolist()

@@ -75,7 +75,7 @@ def test_description_of_the_tool() -> None:
 @dataclass
 class Count:
     checked: Annotated[int, Field(gt=0)]
-    unchecked: int = Field(1, gt=0)
+    other: int = Field(1, gt=0)
 
 
 @pydantic.dataclasses.dataclass
@@ -85,8 +85,9 @@ class Sale:
     price: float | Decimal = 0.0
 
 
-def test_a_standard_dataclass_does_not_check_its_defaults() -> None:
-    assert received(Count, {"checked": 1, "unchecked": 0}).unchecked == 0
+def test_a_field_as_the_default_of_a_standard_dataclass_is_checked() -> None:
+    with pytest.raises(Invalid, match="greater than 0"):
+        received(Count, {"checked": 1, "other": 0})
 
 
 def test_a_dataclass_of_pydantic_loses_nothing() -> None:

@@ -47,25 +47,7 @@ def test_text_becomes_a_number(hint: Any, value: Any, converted: Any) -> None:
     assert repr(argument) == repr(converted)
 
 
-# In Python, a function gets these values too.
-@pytest.mark.parametrize(
-    ("hint", "value"),
-    [
-        (int, 5.5),
-        (int, None),
-        (int, [1]),
-        (float, 5),
-        (float, {"a": 1}),
-        (bool, 2),
-        (str, 5),
-        (str | int, "5"),
-        (int | None, 5.5),
-        (Literal["auto"] | int, "other"),
-        (list[int], "1, 2"),
-        (list[int], [1, None]),
-        (dict[str, int], [1]),
-    ],
-)
+@pytest.mark.parametrize(("hint", "value"), [(float, 5), (str | int, "5"), (int | float, 5.0)])
 def test_other_values_stay_unchanged(hint: Any, value: Any) -> None:
     argument = read(hint, value)
     assert repr(argument) == repr(value)

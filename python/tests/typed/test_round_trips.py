@@ -222,7 +222,7 @@ def test_arguments_on_a_node() -> None:
     page, expected = Page([*[Patch()] * 3000, last]), [{"a": 1}, repr(last)]
     with local_cluster(adapter=sys.modules[__name__], workers=1) as cluster, cluster.connect() as client:
         assert list(client.stream(names, cats=cats)) == ["Cat(name='c')"]
-        assert list(client.stream("names", cats=cats)) == ["{'name': 'c'}"]
+        assert list(client.stream("names", cats=cats)) == ["Cat(name='c')"]
         assert client.call(CallOptions(idempotency_key="k").bind(patch), page=page).value == expected
         assert client.call("patch", page=page, idempotency_key="k").recorded
         for _ in range(2):

@@ -8,7 +8,7 @@ from __future__ import annotations
 import inspect
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -66,6 +66,11 @@ def checking_adapter(hint: Any) -> Any:
         for pattern in (pattern for item in hint.__metadata__ for pattern in _patterns(item)):
             logger.warning("the pattern %r is not checked: %s", pattern, error)
         return None
+
+
+def has_pattern(metadata: Iterable[Any]) -> bool:
+    """Whether the objects inside an `Annotated` have a pattern that pydantic matches."""
+    return any(_checks(item) and _patterns(item) for item in metadata)
 
 
 def _adapter(hint: Any) -> Any:

@@ -1,7 +1,7 @@
 """Converts values of JSON to the types of annotations. The reverse of `_forms`.
 
-A lenient reader, as for calls by name, passes on what it does not know. A strict one never does, because a
-type checker has promised the type to the two sides of a typed call.
+A lenient reader, as for arguments, passes on what it does not know, and leaves validation to the schema's
+checks. A strict one never does, because a type checker has promised the type to both sides of a typed call.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import PurePath
-from typing import Any, Final
+from typing import Any, Final, Literal
 from uuid import UUID
 
 from snakepit._tools import _arrays, _pydantic_fields, _scalars, _unions, _validators
@@ -31,13 +31,21 @@ from snakepit._values._misfit import MisfitError, name_of
 # Values of these types arrive as they are.
 _PLAIN: Final = (type(None), bool, int, str, bytes, Content)
 _CONSTRUCTED: Final = (UUID, PurePath, IPv4Address, IPv6Address)
-# The containers that lenient readers always convert.
+# The containers that the lenient readers of 0.10.0 convert.
 _CONVERTED: Final = (list, abc.Sequence, tuple, set, frozenset, deque, dict, abc.Mapping)
 
+# Which conversions a lenient reader makes. The last two exist for stored data, and must never change.
+# - `current`: all of them.
+# - `earlier`: those of 0.10.0, for the arguments of its jobs, by which their stored steps are found.
+# - `basic`: those that the notes of typed calls assume, which are part of the digests of named jobs.
+Mode = Literal["current", "earlier", "basic"]
 
-def parameter_readers(signature: Signature, *, basic: bool = False, typed: bool = False) -> dict[str, Reader]:
+
+def parameter_readers(
+    signature: Signature, *, basic: bool = False, earlier: bool = False, typed: bool = False
+) -> dict[str, Reader]:
     """The lenient readers of the arguments of a tool, by name. Omits those that stay unchanged."""
-    builder, readers = Readers(basic=basic, typed=typed), {}
+    builder, readers = Readers("basic" if basic else "earlier" if earlier else "current", typed=typed), {}
     for name, field in signature.fields.items():
         reader = builder.field(field)
         reader = reader if field.info is None else _pydantic_fields.FieldReader(reader, field.info)
@@ -55,27 +63,27 @@ class Readers:
     """Makes readers. It remembers those of classes and aliases, because these can contain themselves.
 
     - `limits`: check those inside `Annotated`, as tools expect for their arguments.
-    - `basic`: only the conversions that the notes of stored typed calls assume.
     - `typed`: the pool has `typed_results`, so check dtypes and pydantic's own types too.
     """
 
     def __init__(
-        self, *, strict: bool = False, limits: bool = True, basic: bool = False, typed: bool = False
+        self, mode: Mode = "current", *, strict: bool = False, limits: bool = True, typed: bool = False
     ) -> None:
-        self._strict, self._wants_limits, self._basic, self._typed = strict, limits, basic, typed
+        self._strict, self._wants_limits, self._typed = strict, limits, typed
+        self._basic, self._is_current = mode == "basic", mode == "current" and not strict
         # Whether limits are checked in the class whose readers are being made.
         self._limits = limits
         self._known: dict[tuple[Type, bool], Reader] = {}
 
     def reader(self, parsed: Type) -> Reader | None:
         """The function that converts a value to this type; None if every value stays unchanged."""
-        if parsed.kind == "any" or (not self._strict and parsed.kind in ("unknown", "literal")):
+        if parsed.kind == "any" or (not self._strict and parsed.kind == "unknown"):
             return None
         is_other_container = parsed.kind in ("list", "map") and parsed.origin not in _CONVERTED
-        if self._strict or not (is_other_container or parsed.kind == "alias" or parsed.is_typed_dict):
-            return self._reader(parsed)
-        # Tools rely on getting the JSON of these types as it is, whatever it is. Arrays are the exception.
-        return self._only_arrays(parsed)
+        was_skipped = is_other_container or parsed.kind in ("alias", "literal") or parsed.is_typed_dict
+        if was_skipped and not (self._strict or self._is_current):
+            return self._only_arrays(parsed)
+        return self._reader(parsed)
 
     def _reader(self, parsed: Type) -> Reader | None:
         match parsed.kind:
@@ -86,12 +94,12 @@ class Readers:
             case "annotated":
                 return self._annotated(parsed)
             case "literal":
-                return _literal(parsed.inner)
+                return _literal(parsed.inner) if self._strict else _lenient_literal(parsed.inner)
             case "union":
                 return self._union(parsed)
             case "list" | "tuple":
                 return self._list(parsed)
-            case "map" if parsed.origin is not defaultdict:
+            case "map" if parsed.origin is not defaultdict or self._is_current:
                 return self._map(parsed)
             case "array":
                 return self._array(parsed)
@@ -100,22 +108,26 @@ class Readers:
         if (key := (parsed, self._limits)) not in self._known:
             self._known[key] = lambda value: self._known[key](value)  # noqa: PLW0108
             self._known[key] = self._named(parsed) or unchanged
-        return self._known[key]
+        return None if self._is_current and self._known[key] is unchanged else self._known[key]
 
     def field(self, field: Field) -> Reader | None:
         """The same for a parameter or field. As in `limit: int = None`, its default can allow None."""
-        reader = self.reader(field.type if self._strict else field.declared)
-        # A type variable can stand for arrays.
-        if (
-            not self._strict
-            and field.type is not field.declared
-            and (arrays := self._only_arrays(field.type))
-        ):
-            rest = reader or unchanged
-            reader = lambda value: rest(arrays(value))  # noqa: E731
+        if self._strict:
+            reader = self.reader(field.type)
+        elif self._is_current:
+            reader = self.reader(field.described or field.type)
+        else:
+            reader = self._earlier_field(field)
         if reader is None or field.default is not None:
             return reader
         return lambda value: None if value is None else reader(value)
+
+    def _earlier_field(self, field: Field) -> Reader | None:
+        """0.10.0 converts only the arrays among what a type variable stands for."""
+        reader = self.reader(field.declared)
+        if field.type is field.declared or (arrays := self._only_arrays(field.type)) is None:
+            return reader
+        return _chained(arrays, reader or unchanged)
 
     def _only_arrays(self, parsed: Type) -> Reader | None:
         """The reader that converts the arrays in a value, and nothing else."""
@@ -150,8 +162,7 @@ class Readers:
             return self._validator(parsed, adapter).read
         reader = self.reader(inner)
         if adapter is not None:
-            check = checked(inner, adapter.validate_python)
-            return lambda value: check((reader or unchanged)(value))
+            return _chained(reader or unchanged, checked(inner, adapter.validate_python))
         encoder = next(filter(_models.is_encoder, parsed.inner[1:]), None)
         if encoder is None or reader is None:
             return reader
@@ -167,31 +178,44 @@ class Readers:
             )
             return checked(date, date.fromisoformat) if is_date else self.reader(member)
 
+        def validated(union: Type, adapter: Any) -> Reader:
+            return self._validator(union, adapter).read
+
         members = [(member, member_reader(member)) for member in parsed.args]
         if self._strict:
             return _unions.strict_reader(members)
-        return _unions.lenient_reader(members, lambda union, adapter: self._validator(union, adapter).read)
+        if self._is_current:
+            return _unions.checking_reader(members, validated, typed=self._typed)
+        return _unions.lenient_reader(members, validated)
 
     def _list(self, parsed: Type) -> Reader | None:
         readers, make = [self.reader(item) for item in parsed.args], checked(parsed.cls, parsed.cls)
         if not self._strict and parsed.cls is list and readers[0] is None:
             return None
+        read_all = self._all_models(parsed.args[0]) if parsed.kind == "list" else None
         if parsed.cls is list and isinstance(readers[0], LenientReader):
             return ListReader(readers[0])
 
         def read(value: Any) -> Any:
             items = self._require(value, list)
-            if parsed.kind == "list":
-                return make([read_item(readers[0], n, item) for n, item in enumerate(items)])
-            return _read_tuple(readers, items)
+            if parsed.kind == "tuple":
+                return _read_tuple(readers, items)
+            models = read_all and read_all(items)
+            return make(models or [read_item(readers[0], n, item) for n, item in enumerate(items)])
 
         return read
+
+    def _all_models(self, item: Type) -> Reader | None:
+        """A fast reader for a list of models. It returns None if each item must be read on its own."""
+        return _validators.ListValidator(item, is_strict=self._strict).read if item.kind == "model" else None
 
     def _map(self, parsed: Type) -> Reader | None:
         key, reader = parsed.args[0], self.reader(parsed.args[1])
         is_number = not self._strict and key.hint in (int, float)
         key_reader = checked(key, key.hint) if is_number else self.reader(key)
-        if not self._strict and key_reader is None and (reader is None or isinstance(reader, LenientReader)):
+        cls = dict if parsed.cls is defaultdict else parsed.cls
+        is_plain = not self._strict and cls is dict and key_reader is None
+        if is_plain and (reader is None or isinstance(reader, LenientReader)):
             return reader and MapReader(reader)
 
         def read_key(text: str) -> Any:
@@ -206,15 +230,15 @@ class Readers:
 
         def read(value: Any) -> Any:
             pairs = self._require(value, dict).items()
-            return parsed.cls(
-                {read_item(read_key, key, key): read_item(reader, key, item) for key, item in pairs}
-            )
+            return cls({read_item(read_key, key, key): read_item(reader, key, item) for key, item in pairs})
 
         return read
 
     def _require(self, value: Any, kind: type) -> Any:
         if self._strict:
             return _require(value, kind)
+        if self._is_current and kind is list and type(value).__name__ == "ndarray":
+            return list(value) if value.ndim > 1 else value.tolist()
         if not isinstance(value, (list, tuple) if kind is list else dict):
             raise MisfitError(f"is a {type(value).__name__}, not a {'list' if kind is list else 'map'}")
         return value
@@ -228,7 +252,7 @@ class Readers:
             return lambda value: cast(_require(make(value), parsed.origin))
         # As a fraction does for an `int`, an array stays as it is if its dtype cannot hold its values.
         try_cast = first_of(cast, unchanged)
-        return lambda value: try_cast(make(value))
+        return _chained(make, try_cast)
 
     def _class(self, parsed: Type) -> Reader | None:
         kind = parsed.origin
@@ -359,6 +383,18 @@ def _read_tuple(readers: list[Reader | None], items: list[Any]) -> tuple[Any, ..
     if len(items) != len(readers):
         raise MisfitError(f"has {len(items)} items, not {len(readers)}")
     return tuple(read_item(readers[n], n, item) for n, item in enumerate(items))
+
+
+def _lenient_literal(allowed: tuple[Any, ...]) -> Reader | None:
+    """Converts to the members of enums, and text to numbers."""
+    if all(choice is None or type(choice) in (str, bytes) for choice in allowed):
+        return None
+    exact = _literal(allowed)
+    return first_of(exact, *(_chained(number, exact) for number in _scalars.READERS.values()))
+
+
+def _chained(first: Reader, second: Reader) -> Reader:
+    return lambda value: second(first(value))
 
 
 def _literal(allowed: tuple[Any, ...]) -> Reader:

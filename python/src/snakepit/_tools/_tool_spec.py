@@ -14,7 +14,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._tools import _docstrings
+from snakepit._tools import _docstrings, _field_aliases
 from snakepit._tools._callables import BOUND, doc_of, is_decorated, is_stream, parameters_of
 from snakepit._tools._durable import DurableMetadata
 from snakepit._tools._results import Results
@@ -65,7 +65,8 @@ def tool_spec(signature: Signature, marked: ToolMetadata, results: Results) -> p
         name=marked.name,
         description=description,
         parameters=[_parameter_spec(field) for field in named],
-        metadata=_metadata(function, marked, has_parameter=session_name is not None),
+        metadata=_metadata(function, marked, has_parameter=session_name is not None)
+        | _field_aliases.metadata(named),
         supports_streaming=marked.supports_streaming,
         required_variables=marked.required_variables,
         input_schema_json=_json(schema_of_arguments(named, others, typed=results.typed)),
@@ -82,6 +83,9 @@ def type_name(parsed: Type) -> str:
     if parsed.kind in ("annotated", "union"):
         members = [member for member in parsed.args if member.hint is not type(None)]
         return type_name(members[0]) if len(members) == 1 else "any"
+    # The CLI passes `1` as text only to a parameter of type `string`.
+    if parsed.plain.hint is str or (parsed.kind == "literal" and {*map(type, parsed.inner)} == {str}):
+        return "string"
     if dataclasses.is_dataclass(parsed.origin) or hasattr(parsed.origin, "model_validate"):
         return "map"
     return _TYPE_NAMES.get(parsed.origin, "any") if isinstance(parsed.origin, type) else "any"

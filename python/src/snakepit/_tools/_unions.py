@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import sys
 import typing
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -12,7 +13,8 @@ from typing import Any
 from snakepit._tools._conversion import Reader, unchanged
 from snakepit._tools._sameness import is_sent_as
 from snakepit._tools._scalars import READERS, LenientReader, ScalarReader
-from snakepit._tools._types import Type, parse
+from snakepit._tools._schemas.checks import Check, check_of
+from snakepit._tools._types import Field, Type, parse
 from snakepit._values._misfit import MisfitError
 
 _Members = list[tuple[Type, Reader | None]]
@@ -49,8 +51,67 @@ def strict_reader(members: _Members) -> Reader:
     return read
 
 
+def checking_reader(members: _Members, validated: _Validated, *, typed: bool) -> Reader | None:
+    """The reader for a validated argument; None if every value stays unchanged."""
+    if all(reader is None or isinstance(reader, ScalarReader) for _, reader in members):
+        return lenient_reader(members, validated)
+    others = [reader for member, reader in members if member.hint is not type(None)]
+    if len(others) == 1 and (only := others[0]) is not None:
+        return lambda value: None if value is None else only(value)
+    return _CheckingReader(members, validated, typed=typed)
+
+
+class _CheckingReader:
+    """Of the members whose schemas allow a value, prefers one that keeps it, then a lossless one."""
+
+    def __init__(self, members: _Members, validated: _Validated, *, typed: bool) -> None:
+        numbers = list(READERS.values())
+
+        def rank(pair: tuple[Type, Reader | None]) -> int:
+            return numbers.index(pair[1]) if pair[1] in numbers else -1
+
+        self._members, self._validated, self._typed = sorted(members, key=rank), validated, typed
+        self._readers: dict[tuple[int, ...], list[Reader]] = {}
+
+    @functools.cached_property
+    def _checks(self) -> list[Check]:
+        return [check_of(Field("", member, member), typed=self._typed) for member, _ in self._members]
+
+    def __call__(self, value: Any) -> Any:
+        for member, reader in self._members if hasattr(value, "shape") else ():
+            # Arrays and tables already have their classes, and would also pass for lists.
+            if isinstance(origin := member.plain.origin, type) and isinstance(value, origin):
+                return (reader or unchanged)(value)
+        fitting = tuple(n for n, check in enumerate(self._checks) if check.accepts(value))
+        for _, reader in (self._members[n] for n in fitting):
+            if reader is None or (isinstance(reader, LenientReader) and reader(value) is value):
+                return value
+        if fitting not in self._readers:
+            members = [self._members[n] for n in fitting] or self._members
+            maps = [pair for pair in members if pair[0].plain.is_typed_dict]
+            others = _with_best_model([pair for pair in members if pair not in maps], self._validated)
+            self._readers[fitting] = [*(reader or unchanged for _, reader in maps), *others]
+        return _first_lossless(self._readers[fitting], value)
+
+
+def _first_lossless(readers: list[Reader], value: Any) -> Any:
+    """The first result that has this very JSON, or else the first result."""
+    results, misfits = [], []
+    for reader in readers:
+        try:
+            results.append(reader(value))
+        except MisfitError as error:
+            misfits.append(error)
+        else:
+            if len(readers) == 1 or is_sent_as(results[-1], value):
+                return results[-1]
+    if not results:
+        raise misfits[0]
+    return results[0]
+
+
 def lenient_reader(members: _Members, validated: _Validated) -> Reader | None:
-    """The reader for a call by name; None if every value stays unchanged."""
+    """The reader for a union of scalars, and for any union in 0.10.0; None if every value stays unchanged."""
     # Values of these members arrive with their types, because JSON has them.
     kept = [pair for pair in members if pair[1] is None or isinstance(pair[1], LenientReader)]
     if all(reader is None for _, reader in members) or any(_classes(member) is None for member, _ in kept):

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import functools
 import inspect
 import json
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from snakepit._tools import _arrays, _table_readers
 from snakepit._tools._conversion import Reader, checked, map_parts
+from snakepit._tools._sameness import is_sent_as
 from snakepit._tools._types import Type
 from snakepit._values import _models
+
+_SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 
 
 class Validator:
@@ -61,7 +65,7 @@ class Validator:
         if not self._needs_retry and not makes_tables:
             return self._python(value)
         try:
-            return self._python(copy.deepcopy(value) if "code" in self.traits else value)
+            return self._python(_copied(value) if "code" in self.traits else value)
         except ValueError:
             if makes_tables:
                 # This comes first, because the other conversions would drop a table's description.
@@ -78,6 +82,71 @@ class Validator:
 
     def _array(self, parsed: Type, items: Any, _: Any = None) -> Any:
         return items if self._make_array is None else self._make_array(parsed)(items)
+
+
+class ListValidator:
+    """Validates a list of models in one call, where that has the same result as a call for each item."""
+
+    def __init__(self, item: Type, *, is_strict: bool) -> None:
+        """With `is_strict`, the models must also have exactly the JSON that they were read from."""
+        self._item, self._is_strict = item, is_strict
+
+    @functools.cached_property
+    def _adapter(self) -> Any:
+        kind = self._item.origin
+        methods = (kind.model_validate, kind.model_dump)
+        # Validators can change their input, and only strict readers give them a copy.
+        may_repeat = self._is_strict or "code" not in _models.traits(kind)
+        if not may_repeat or any(method.__module__ != "pydantic.main" for method in methods):
+            return None
+        return _models.list_adapter(kind)
+
+    @functools.cached_property
+    def _validate(self) -> Callable[[Any], Any]:
+        return by_name(self._adapter.validate_python, **({"strict": False} if self._is_strict else {}))
+
+    @functools.cached_property
+    def _has_other_keys(self) -> bool:
+        return self._is_strict and writes_other_keys(self._item)
+
+    def read(self, items: list[Any]) -> list[Any] | None:
+        """The models, or None if the caller must read each item, which also words the error."""
+        with contextlib.suppress(Exception):
+            if self._adapter is not None:
+                given = [as_input(self._item, item) for item in items] if self._has_other_keys else items
+                has_code = "code" in _models.traits(self._item.origin)
+                models: list[Any] = self._validate(_copied(given) if has_code else given)
+                if not self._is_strict or self._is_json_of(models, items) or is_sent_as(models, items):
+                    return models
+        return None
+
+    def _is_json_of(self, models: list[Any], items: list[Any]) -> bool:
+        """Whether the items are the JSON of a pool with typed results, or of one without."""
+        traits = _models.traits(self._item.origin)
+        if "binary" in traits:
+            return False
+        dump = functools.partial(self._adapter.dump_python, models, mode="json", warnings=False)
+        return dump(by_alias=True) == items or ("own_json" not in traits and _is_same(dump(), items))
+
+
+def _is_same(dumped: Any, sent: Any) -> bool:
+    """Whether pydantic's JSON equals ours, which has `+00:00` in place of `Z`."""
+    if dumped == sent:
+        return True
+    if type(dumped) is dict and type(sent) is dict:
+        return dumped.keys() == sent.keys() and all(map(_is_same, dumped.values(), map(sent.get, dumped)))
+    if type(dumped) is list and type(sent) is list:
+        return len(dumped) == len(sent) and all(map(_is_same, dumped, sent))
+    return type(dumped) is str and dumped.endswith("Z") and f"{dumped[:-1]}+00:00" == sent
+
+
+def _copied(value: Any) -> Any:
+    """Like `copy.deepcopy`, but several times faster for JSON."""
+    if type(value) in _SCALARS:
+        return value
+    if type(value) is dict:
+        return {key: _copied(item) for key, item in value.items()}
+    return list(map(_copied, value)) if type(value) is list else copy.deepcopy(value)
 
 
 def by_name(validate: Callable[..., Any], **options: Any) -> Callable[..., Any]:

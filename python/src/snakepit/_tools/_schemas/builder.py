@@ -26,6 +26,7 @@ _DEFINITIONS_MAX: Final = 500
 _NULL: Final[Schema] = {"type": "null"}
 # Some APIs of models refuse an array without `items`.
 _ARRAY: Final[Schema] = {"type": "array", "items": {}}
+_BYTES: Final = (bytes, bytearray, memoryview)
 # A subclass comes before its base class.
 _SCALARS: Final[dict[type | tuple[type, ...], Schema]] = {
     type(None): _NULL,
@@ -33,7 +34,7 @@ _SCALARS: Final[dict[type | tuple[type, ...], Schema]] = {
     (int, Flag): {"type": "integer"},
     float: {"type": "number"},
     (str, PurePath): {"type": "string"},
-    (bytes, bytearray, memoryview): {"type": "string", "contentEncoding": "base64"},
+    _BYTES: {"type": "string", "contentEncoding": "base64"},
     datetime: {"type": "string", "format": "date-time"},
     date: {"type": "string", "format": "date"},
     time: {"type": "string", "format": "time"},
@@ -72,6 +73,12 @@ def schema_of_arguments(parameters: list[Field], others: Field | None, *, typed:
     return builder.with_definitions(schema)
 
 
+def schema_to_check(field: Field, *, typed: bool) -> Schema:
+    """The schema of a parameter for the worker's own check. It also allows what the Python client sends."""
+    builder = _Builder(typed=typed, is_check=True)
+    return builder.with_definitions(builder.parameter(field))
+
+
 def schema_of_result(parsed: Type, *, typed: bool) -> Schema:
     """The schema of a result in a pool with or without typed results; empty if it is not known."""
     builder = _Builder(typed=typed, is_result=True)
@@ -81,8 +88,8 @@ def schema_of_result(parsed: Type, *, typed: bool) -> Schema:
 class _Builder:
     """Describes the types of one tool. Only recursive types get `definitions`, as few clients follow them."""
 
-    def __init__(self, *, typed: bool, is_result: bool = False) -> None:
-        self._typed, self._is_result = typed, is_result
+    def __init__(self, *, typed: bool, is_result: bool = False, is_check: bool = False) -> None:
+        self._typed, self._is_result, self._is_check = typed, is_result, is_check
         self.definitions: dict[str, Schema] = {}
         # The types that are being described, and the names of those that contain themselves.
         self._open: set[object] = set()
@@ -108,8 +115,7 @@ class _Builder:
         return schema
 
     def _field(self, field: Field) -> Schema:
-        # Arguments with type variables are not converted, so they are not checked either.
-        schema = self._type(field.type if self._is_result else field.described or field.declared)
+        schema = self._type(field.type if self._is_result else field.described or field.type)
         if field.default is None:
             # As in `limit: int = None`.
             schema = _any_of([schema, _NULL])
@@ -127,13 +133,14 @@ class _Builder:
                 # Nothing checks the limits of a result.
                 limits = () if self._is_result else parsed.inner[1:]
                 own = self._library(parsed.hint) if limits else None
-                schema = own or keywords.with_limits(self._type(parsed.args[0]), limits)
+                # pydantic matches its own patterns, in linear time and with another syntax than Python's.
+                patterns = not (self._is_check and _pydantic_fields.has_pattern(limits))
+                schema = own or keywords.with_limits(self._type(parsed.args[0]), limits, patterns=patterns)
                 return keywords.with_description(schema, _pydantic_fields.description_of(parsed.hint))
             case "alias" if parsed.args:
                 return self._type(parsed.target())
             case "alias":
-                target = parsed.target(declared=not self._is_result)
-                return self._named(self._key(parsed), parsed.origin.__name__, lambda: self._type(target))
+                return self._named(parsed, parsed.origin.__name__, lambda: self._type(parsed.target()))
             case "union":
                 return _any_of([self._type(member) for member in parsed.args])
             case "literal":
@@ -150,10 +157,6 @@ class _Builder:
             case "record" | "model" | "struct":
                 return self._with_fields(parsed)
         return self._class(parsed)
-
-    def _key(self, parsed: Type) -> Any:
-        """Only in results, the variants of a generic type have different schemas."""
-        return parsed if self._is_result else parsed.origin
 
     def _map(self, key: Type, item: Type) -> Schema:
         schema: Schema = {"type": "object", "additionalProperties": self._type(item) or True}
@@ -172,6 +175,9 @@ class _Builder:
             return values and {**values, "title": kind.__name__}
         if self._is_result and issubclass(kind, Decimal):
             return {"type": "string"}
+        if self._is_check and kind in _BYTES:
+            # Nodes have already decoded the Base64 of HTTP and MCP callers.
+            return {"type": "bytes"}
         # As a result, another class has its own form, whatever it tells pydantic.
         is_described = not self._is_result or parsed.name.startswith("pydantic")
         if is_described and (schema := self._library(kind)) is not None:
@@ -186,7 +192,7 @@ class _Builder:
         is_own = not is_untyped_result if parsed.kind == "struct" else self._typed and parsed.is_pydantic
         if parsed.kind == "model" or is_own:
             return self._library(kind) or {}
-        return self._named(self._key(parsed), kind.__name__, lambda: self._fields(parsed))
+        return self._named(parsed, kind.__name__, lambda: self._fields(parsed))
 
     def _fields(self, parsed: Type) -> Schema:
         kind = parsed.origin
@@ -209,7 +215,7 @@ class _Builder:
 
     def _library(self, hint: Any) -> Schema | None:
         options = {"mode": "serialization", "by_alias": self._typed} if self._is_result else {}
-        schema = libraries.schema_of(hint, **options)
+        schema = libraries.schema_of(hint, is_check=self._is_check, **options)
         if schema is None:
             return None
 

@@ -37,16 +37,17 @@ _LIMITS: Final[dict[str, dict[str, str]]] = {
 _TYPES: Final[dict[type, str]] = {str: "string", bool: "boolean", int: "integer", float: "number"}
 
 
-def with_limits(schema: Schema, metadata: Sequence[Any]) -> Schema:
+def with_limits(schema: Schema, metadata: Sequence[Any], *, patterns: bool = True) -> Schema:
     """Add the limits of the objects inside an `Annotated`. In a union, they apply to each member."""
     if "anyOf" in schema:
-        return {**schema, "anyOf": [with_limits(member, metadata) for member in schema["anyOf"]]}
+        members = [with_limits(member, metadata, patterns=patterns) for member in schema["anyOf"]]
+        return {**schema, "anyOf": members}
     limits: Schema = {}
     for item in _flatten(metadata):
         for attribute, keyword in _LIMITS.get(str(schema.get("type")), {}).items():
             given = getattr(item, attribute, None)
             limit = _pattern(given) if keyword == "pattern" else _number(given)
-            if limit is not None:
+            if limit is not None and (patterns or keyword != "pattern"):
                 limits[keyword] = limit
     return {**schema, **(as_base64(limits) if "contentEncoding" in schema else limits)}
 

@@ -20,13 +20,16 @@ _LISTS: Final = ("anyOf", "oneOf", "allOf", "prefixItems")
 _MAPS: Final = ("properties", "patternProperties")
 # Only classes keep a title. A discriminator refers to definitions that are gone once they are inserted.
 _DROPPED: Final = ("title", "discriminator", "$defs", "$ref")
+# The methods of pydantic's generator that describe the fields of a class.
+_FIELDS_METHODS: Final = ("model_fields_schema", "dataclass_args_schema", "typed_dict_schema")
 # The keyword that tells the name of a class from other titles.
 _CLASS: Final = "x-snakepit-class"
 
 
-def schema_of(hint: Any, **options: Any) -> Schema | None:
+def schema_of(hint: Any, *, is_check: bool = False, **options: Any) -> Schema | None:
     """The schema that a library makes for a type, with references; None if no library validates the type.
 
+    With `is_check`, it also allows what the Python client sends.
     The options are those of pydantic's `json_schema`.
     """
     if isinstance(getattr(hint, "__struct_encode_fields__", None), tuple):
@@ -40,9 +43,9 @@ def schema_of(hint: Any, **options: Any) -> Schema | None:
     if "pydantic" not in sys.modules or not any(hasattr(part, hook) for part in parts for hook in hooks):
         return None
     try:
-        return dict(
-            sys.modules["pydantic"].TypeAdapter(hint).json_schema(schema_generator=_generator(), **options)
-        )
+        generator = _check_generator() if is_check else _generator()
+        adapter = sys.modules["pydantic"].TypeAdapter(hint)
+        return dict(adapter.json_schema(schema_generator=generator, **{"by_alias": not is_check, **options}))
     except Exception:
         # pydantic does not know the type, so it does not validate the argument either.
         return None
@@ -94,3 +97,73 @@ def _generator() -> type:
         "emit_warning": lambda *_: None,
     }
     return type("Generator", (base,), members)
+
+
+@functools.cache
+def _check_generator() -> type:
+    """A generator that allows a model's `model_dump()` as well as its input.
+
+    It leaves required keys, unknown keys and patterns to pydantic, which validates the value afterwards.
+    """
+    base: Any = _generator()
+
+    def generate_inner(generator: Any, core: Any) -> Schema:
+        if _has_own_dump(core):
+            core = {"type": "any", **({"ref": core["ref"]} if "ref" in core else {})}
+        try:
+            return _relaxed(core, base.generate_inner(generator, core))
+        except sys.modules["pydantic_core"].PydanticOmit:
+            # `SkipJsonSchema` hides a type whose values are still valid.
+            return {}
+
+    def fields_schema(method: str) -> Callable[[Any, Any], Schema]:
+        return lambda generator, core: _with_aliases(core, getattr(base, method)(generator, core))
+
+    def class_schema(method: str) -> Callable[[Any, Any], Schema]:
+        return lambda generator, core: _opened(getattr(base, method)(generator, core))
+
+    members = {
+        "generate_inner": generate_inner,
+        **{name: fields_schema(name) for name in _FIELDS_METHODS},
+        **{name: class_schema(name) for name in ("model_schema", "dataclass_schema")},
+    }
+    return type("CheckGenerator", (base,), members)
+
+
+def _has_own_dump(core: Any) -> bool:
+    """Whether the user's code decides what `model_dump()` makes of a value."""
+    serializer = core.get("serialization", {})
+    is_used = not serializer.get("when_used", "").startswith("json")
+    functions = [
+        serializer.get("function") if is_used else None,
+        getattr(core.get("cls"), "model_dump", None),
+    ]
+    modules = (getattr(function, "__module__", None) or "" for function in functions if function is not None)
+    return any(module.partition(".")[0] != "pydantic" for module in modules)
+
+
+def _relaxed(core: Any, schema: Schema) -> Schema:
+    if core["type"] == "decimal":
+        return {"type": ["number", "string"]}
+    # A model's settings can ask for numbers in JSON, but `model_dump()` ignores them.
+    if core["type"] in ("date", "datetime", "time", "timedelta") and schema.get("type") == "number":
+        return {"type": ["number", "string"]}
+    return {keyword: value for keyword, value in schema.items() if keyword != "pattern"}
+
+
+def _with_aliases(core: Any, schema: Schema) -> Schema:
+    """The schema of a class with each field under both its name and its aliases."""
+    fields, by_name = core["fields"], schema.get("properties", {})
+    properties = dict(by_name)
+    for name, field in fields.items() if isinstance(fields, dict) else ((it["name"], it) for it in fields):
+        alias = field.get("validation_alias")
+        paths = alias if isinstance(alias, list) else [[alias]]
+        # The first key of a longer path holds a container of the field.
+        keys = [path[0] for path in paths if isinstance(path, list) and len(path) == 1 and path[0]]
+        properties |= dict.fromkeys(keys, by_name[name]) if name in by_name else {}
+    return _opened({**schema, "properties": properties, "required": []})
+
+
+def _opened(schema: Schema) -> Schema:
+    """The schema of a class that also allows computed fields."""
+    return {**schema, "additionalProperties": True} if schema.get("additionalProperties") is False else schema

@@ -12,11 +12,13 @@ from typing import Any, Final, NamedTuple
 
 from snakepit._client._transaction import TRANSACTIONS
 from snakepit._proto.snakepit_bridge_pb2 import ToolSpec
+from snakepit._proto.worker_v1_pb2 import Call
+from snakepit._tools import _typed_arguments
+from snakepit._tools._arguments import Arguments
 from snakepit._tools._callables import is_async, is_stream, places_of
 from snakepit._tools._conversion import Reader
 from snakepit._tools._direct_calls import unguarded
 from snakepit._tools._durable import DurableMetadata, StreamMetadata
-from snakepit._tools._readers import parameter_readers
 from snakepit._tools._results import Results
 from snakepit._tools._returns import misfit_of
 from snakepit._tools._tool import (
@@ -31,7 +33,7 @@ from snakepit._tools._tool_spec import tool_spec, type_name
 from snakepit._tools._typed_arguments import Parameters
 from snakepit._tools._types import Signature
 from snakepit._tools._workflow import MARK
-from snakepit._values import _unserializable
+from snakepit._values import _detail_texts, _unserializable
 from snakepit.errors import Invalid
 
 logger: Final = logging.getLogger("snakepit.worker")
@@ -79,11 +81,32 @@ class Entry:
     parameters: Parameters | None = None
     signature: Signature | None = None
     results: Results | None = None
+    arguments: Arguments | None = None
 
     @property
     def is_atomic(self) -> bool:
         """Whether the tool gets a transaction, whose changes are sent with the result."""
         return self.session_type in TRANSACTIONS
+
+    def readers_for(self, call: Call, arguments: Mapping[str, Any]) -> Mapping[str, Reader]:
+        """Validate a call's decoded arguments, and return the readers that they need. Raises Invalid."""
+        if self.arguments is None or self.arguments.are_plain(arguments):
+            return {}
+        if has_earlier_arguments(call):
+            readers: Mapping[str, Reader] = self.arguments.earlier_readers
+        else:
+            self.arguments.check(arguments)
+            readers = self.arguments.readers_of(arguments)
+        if _typed_arguments.KEY in call.metadata and self.parameters is not None:
+            notes = call.metadata[_typed_arguments.KEY]
+            unsets = _detail_texts.ARGUMENTS_KEY not in call.metadata or has_earlier_arguments(call)
+            return {**readers, **self.parameters.readers(notes, readers, unsets=unsets)}
+        return readers
+
+
+def has_earlier_arguments(call: Call) -> bool:
+    """Whether a call is a job or cron job that was stored before state machine version 18."""
+    return call.HasField("job") and (not call.job.safe_defaults or call.job.earlier_arguments)
 
 
 class _Marked(NamedTuple):
@@ -215,6 +238,7 @@ def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
     _warn_of_result(marked, signature, results)
     function, metadata = marked.function, marked.metadata
     is_workflow = MARK in metadata.metadata
+    arguments = Arguments(signature, typed=results.typed)
     return Entry(
         function=function,
         attribute=marked.attribute,
@@ -230,7 +254,7 @@ def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
         list_arguments=frozenset(
             name for name, field in signature.fields.items() if type_name(field.type) == "list"
         ),
-        readers=parameter_readers(signature, typed=results.typed),
+        readers=arguments.readers,
         places=places_of(function),
         accepts_no_session=accepts_no_session(function),
         is_durable=isinstance(metadata, DurableMetadata),
@@ -241,6 +265,7 @@ def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
         parameters=Parameters(signature, typed=results.typed),
         signature=signature,
         results=results,
+        arguments=arguments,
     )
 
 

@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{Client, NewSession, Registration, WatchQuery};
 use snakepit_cluster_tests::calls::get;
-use snakepit_cluster_tests::command::{snakepit, succeed, text};
+use snakepit_cluster_tests::command::{run, snakepit, succeed, text};
 use snakepit_cluster_tests::raw::assert_refused;
 use snakepit_cluster_tests::{Cluster, Spec};
 use tonic::Code;
@@ -78,7 +78,15 @@ async fn erased_subjects_stay_erased_and_expired_sessions_live_again() {
     ];
     for (source, options, has_keys) in restores {
         let mut copy = Cluster::prepare(Spec::nodes(1));
-        let (restored, warnings) = restore(source, &copy, options);
+        let mut command = snakepit(&["restore", text(source), "-o", "json"]);
+        command.args(options).arg("--config");
+        let (output, warnings) = run(command.arg(copy.node_ref(1).settings()));
+        assert_eq!(
+            output.status.code(),
+            Some(i32::from(!has_keys)),
+            "{warnings}"
+        );
+        let restored: Json = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(restored["sessions"], json!(3));
         assert_eq!(
             warnings.contains("keys are missing"),

@@ -159,11 +159,10 @@ async fn backups_and_restores_warn_about_what_looks_like_a_mistake() {
     let dir = &cluster.node_ref(1).dir;
     let (folder, unmounted) = (dir.join("backup"), dir.join("share/backup"));
     assert_eq!(cluster.succeed(&["backup", text(&folder)]).1, "");
+    let refusal = fail(cluster.command(&["backup", text(&unmounted)]), 1);
+    assert!(refusal.contains("share does not exist"), "{refusal}");
+    fs::create_dir(dir.join("share")).unwrap();
     let (_, warnings) = cluster.succeed(&["backup", text(&unmounted)]);
-    assert!(
-        warnings.contains("does not exist and will be created"),
-        "{warnings}"
-    );
     assert!(warnings.contains("been backed up before"), "{warnings}");
     cluster.succeed(&["backup", text(&folder)]);
     let (listed, _) = cluster.succeed(&["backup", text(&folder), "--list"]);
@@ -240,6 +239,20 @@ async fn keys_stay_out_of_the_backup_and_a_rehearsal_needs_the_signing_key() {
         let words = ["backup", text(&folder), "--keys", text(&keys)];
         cluster.run(&[&words, flags].concat())
     };
+    let unmounted = node.dir.join("vault/keys");
+    let words = [
+        "backup",
+        text(&folder),
+        "--keys",
+        text(&unmounted),
+        "--config",
+        text(&settings),
+    ];
+    let refusal = fail(cluster.command(&words), 1);
+    assert!(
+        refusal.contains("were copied") && refusal.contains("vault does not exist"),
+        "{refusal}"
+    );
     let (output, warnings) = with_keys(&["--config", text(&settings)]);
     assert!(output.status.success(), "{warnings}");
     assert!(with_keys(&["--rehearse"]).0.status.success());

@@ -197,6 +197,12 @@ impl Outcome {
         );
         json
     }
+
+    /// Whether a restore has written its data directory. Without some keys it must do so, and still fail.
+    pub fn has_restored(&self) -> bool {
+        let missing = self.json["without_keys"].as_array();
+        missing.is_some_and(|missing| self.code == i32::from(!missing.is_empty()))
+    }
 }
 
 /// [`PATIENCE`] as the value of an option.

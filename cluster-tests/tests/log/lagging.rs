@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use serde_json::Value as Json;
-use snakepit_cluster_tests::command::{printed, succeed};
+use serde_json::{Value as Json, json};
+use snakepit_cluster_tests::command::{printed, run, succeed};
 use snakepit_cluster_tests::{Cluster, Spec, eventually};
 
 /// A cluster with one event, and the follower that is cut off and has none.
@@ -18,15 +18,16 @@ async fn with_an_empty_follower() -> (Cluster, u64) {
     (cluster, follower)
 }
 
-/// Run `log verify`, which must succeed. Returns the number of events of each node, and the notes.
-async fn verify(cluster: &Cluster, ids: &[u64]) -> (Vec<u64>, String) {
+/// Run `log verify`. Returns its exit code, and each node's number of events and fault.
+async fn verify(cluster: &Cluster, ids: &[u64]) -> (i32, Json) {
     let command = cluster.command_on(ids, &["log", "verify"]);
-    let run = tokio::task::spawn_blocking(move || succeed(command));
-    let (verdicts, notes) = run.await.unwrap();
-    let events = |node: &Json| node["events"].as_u64().unwrap();
+    let task = tokio::task::spawn_blocking(move || run(command));
+    let (output, _) = task.await.unwrap();
+    let verdicts: Vec<Json> = serde_json::from_slice(&output.stdout).unwrap();
+    let summary = |node: &Json| json!([node["events"], node["fault"]]);
     (
-        verdicts.as_array().unwrap().iter().map(events).collect(),
-        notes,
+        output.status.code().unwrap(),
+        verdicts.iter().map(summary).collect(),
     )
 }
 
@@ -40,19 +41,16 @@ async fn verify_waits_for_a_node_that_catches_up() {
     };
     let all = cluster.ids();
     let (verified, ()) = tokio::join!(verify(&cluster, &all), reconnect);
-    assert_eq!(verified, (vec![1, 1, 1], String::new()));
+    assert_eq!(verified, (0, json!([[1, null], [1, null], [1, null]])));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn verify_and_doctor_say_what_a_node_lacks() {
     let (cluster, follower) = with_an_empty_follower().await;
     let ids = [cluster.others(follower), vec![follower]].concat();
-    let (events, notes) = verify(&cluster, &ids).await;
-    assert_eq!(events, [1, 1, 0]);
-    let name = format!("{follower} ({})", cluster.endpoint(follower));
-    let warning =
-        format!("warning: node {name} is behind, so only 0 of 1 events are verified on it");
-    assert_eq!(notes.trim(), warning);
+    let behind = "the node is behind, so only 0 of 1 events are verified on it";
+    let expected = json!([[1, null], [1, null], [0, behind]]);
+    assert_eq!(verify(&cluster, &ids).await, (3, expected));
 
     let finding = format!("node {follower} has no events yet, and the others agree");
     eventually("doctor compares the others", || async {
@@ -65,7 +63,7 @@ async fn verify_and_doctor_say_what_a_node_lacks() {
         .iter()
         .flat_map(|from| ids.iter().map(|to| (*from, *to)));
     cluster.network().block(directions);
-    let (events, notes) = verify(&cluster, &ids).await;
-    assert_eq!(events, [1, 1, 0]);
-    assert!(notes.contains("no leader has confirmed"), "{notes}");
+    let unsure = "no leader has confirmed that the node has all acknowledged writes";
+    let expected = json!([[1, unsure], [1, unsure], [0, unsure]]);
+    assert_eq!(verify(&cluster, &ids).await, (3, expected));
 }

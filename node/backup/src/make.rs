@@ -46,7 +46,10 @@ impl BackupPlan<'_> {
         }
         let settings = self.keys.map(|_| keys::settings(self.config)).transpose()?;
         let store = snakepit_bucket::open_for_command(self.dir).map_err(Error::usage)?;
-        let folder = read(&store).await;
+        let folder = match check_parent(self.dir) {
+            Ok(()) => read(&store).await,
+            Err(error) => Err(error),
+        };
         let mut source = Original::open(client).await?;
         let is_archive = folder.as_ref().is_ok_and(|it| is_archive(it, &source));
         let events = match folder {
@@ -67,9 +70,10 @@ impl BackupPlan<'_> {
                 dir.display()
             )
             .hint("move that directory elsewhere, and pass its new path to --keys")),
-            Some((dir, settings)) => keys::copy(&source, &settings, dir, is_owner, notes)
-                .await
-                .map(Some),
+            Some((dir, settings)) => match check_parent(dir) {
+                Ok(()) => keys::copy(&source, &settings, dir, is_owner, notes).await.map(Some),
+                Err(error) => Err(error),
+            },
             None => Ok(None),
         };
         let mut report = LogBackupRequest {
@@ -188,7 +192,7 @@ impl BackupPlan<'_> {
         }
     }
 
-    /// Warn about the usual signs of a share that is not mounted, and about keys inside the backup.
+    /// Warn about a new directory, which may be a second backup, or a sign of a share that is not mounted.
     fn warn_about_places(&self, source: &Original, is_first: bool, notes: Notes) {
         if is_first && source.status.backup_position > 0 {
             let dir = self.dir.display();
@@ -197,18 +201,12 @@ impl BackupPlan<'_> {
                 "warning: {dir} has no backup yet, although the cluster has been backed up before\nhint: check that its disk or share is mounted"
             );
         }
-        if !snakepit_bucket::is_url(self.dir) {
-            warn_without_parent(self.dir, notes);
-        }
-        if let Some(keys) = self.keys {
-            warn_without_parent(keys, notes);
-            if !is_first && !keys.exists() {
-                let keys = keys.display();
-                tell!(
-                    notes,
-                    "warning: {keys} does not exist, although there are earlier backups\nhint: check that its disk or share is mounted"
-                );
-            }
+        if let Some(keys) = self.keys.filter(|keys| !is_first && !keys.exists()) {
+            let keys = keys.display();
+            tell!(
+                notes,
+                "warning: {keys} does not exist, although there are earlier backups\nhint: check that its disk or share is mounted"
+            );
         }
     }
 }
@@ -254,13 +252,11 @@ fn is_inside(path: &Path, dir: &Path) -> bool {
 }
 
 /// A missing parent is the usual sign of a share that is not mounted.
-fn warn_without_parent(dir: &Path, notes: Notes) {
+fn check_parent(dir: &Path) -> Result {
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    if let Some(parent) = parent.filter(|parent| !parent.exists()) {
-        let parent = parent.display();
-        tell!(
-            notes,
-            "warning: {parent} does not exist and will be created\nhint: check that its disk or share is mounted"
-        );
+    match parent.filter(|parent| !snakepit_bucket::is_url(dir) && !parent.exists()) {
+        Some(parent) => Err(failed!("{} does not exist", parent.display())
+            .hint("check that its disk or share is mounted, or create the directory")),
+        None => Ok(()),
     }
 }

@@ -85,9 +85,9 @@ pub struct NodeLog {
     confirmed_index: Option<u64>,
     /// Its chain's hashes at the last events of all nodes, as far as the replay got.
     hashes: BTreeMap<u64, [u8; 32]>,
-    /// How the node or its cluster has lost writes. Its events are verified anyway.
+    /// How the node or its cluster has lost writes, or why the node may lack some. Its events are verified anyway.
     loss: Option<Error>,
-    /// The first problem found. It has the kind `Unavailable` if the node did not respond.
+    /// The first problem found. It has the kind `Unavailable` if the node did not respond, or may lack acknowledged writes.
     pub fault: Option<Error>,
     /// Whether the only problem is an event with a field that this release does not know.
     pub needs_newer_verifier: bool,
@@ -133,7 +133,7 @@ fn verifying_key(argument: &str) -> Result<VerifyingKey> {
 
 /// Running nodes: those of the client if the user has named them, or else all members. Each node is in the
 /// result once, although several endpoints may lead to it. A tunnel or a proxy stands for all members, because the user
-/// cannot name those behind it. Each node's state includes all writes that were acknowledged before, or else a note warns.
+/// cannot name those behind it. Each node's state includes all writes that were acknowledged before, or else it gets a fault.
 pub async fn running_nodes(
     client: &Client,
     are_named: bool,
@@ -194,29 +194,27 @@ pub async fn running_nodes(
             "verifying only {verified} of {count} nodes, because --endpoints does not list the others"
         );
     }
-    warn_uncovered(&nodes, notes);
+    mark_uncovered(&mut nodes);
     Ok(nodes)
 }
 
-/// Say which acknowledged writes the verification may miss.
-fn warn_uncovered(nodes: &[NodeLog], notes: Notes) {
-    let Some(acknowledged) = nodes.iter().filter_map(|node| node.confirmed_index).min() else {
-        tell!(
-            notes,
-            "warning: no leader has confirmed that these nodes have all acknowledged writes; any that they lack are not verified"
-        );
-        return;
-    };
+/// Mark the nodes on which the verification may miss acknowledged writes.
+fn mark_uncovered(nodes: &mut [NodeLog]) {
+    let acknowledged = nodes.iter().filter_map(|node| node.confirmed_index).min();
     let last = nodes.iter().map(|node| node.state.position).max();
     let last = last.unwrap_or(0);
-    for node in nodes.iter().filter(|node| node.fault.is_none()) {
-        let (name, position) = (&node.name, node.state.position);
-        if node.applied_index < acknowledged && position < last {
-            tell!(
-                notes,
-                "warning: node {name} is behind, so only {position} of {last} events are verified on it"
-            );
-        }
+    for node in nodes {
+        let position = node.state.position;
+        let problem = match acknowledged {
+            None => "no leader has confirmed that the node has all acknowledged writes".to_owned(),
+            Some(index) if node.applied_index < index && position < last => {
+                format!(
+                    "the node is behind, so only {position} of {last} events are verified on it"
+                )
+            }
+            Some(_) => continue,
+        };
+        node.loss.get_or_insert(Error::unavailable(problem));
     }
 }
 

@@ -26,6 +26,16 @@ pub(crate) fn files(dir: &Path, options: &str) -> Result<BTreeSet<PathBuf>, Stri
     Ok(names.map(|name| dir.join(name)).collect())
 }
 
+/// Whether a folder is a submodule that isn't checked out.
+pub(crate) fn is_empty_submodule(dir: &Path) -> bool {
+    // Inside such a folder, Git lists the parent repository's link to the submodule, which has this mode.
+    dir.read_dir()
+        .is_ok_and(|mut entries| entries.next().is_none())
+        && run(dir, "ls-files --stage").is_ok_and(|listed| {
+            listed.starts_with("160000 ") && listed.trim_end().ends_with("\t./")
+        })
+}
+
 fn run(dir: &Path, words: &str) -> Result<String, String> {
     let mut git = programs::command("git");
     git.current_dir(dir).env("GIT_OPTIONAL_LOCKS", "0");

@@ -91,6 +91,8 @@ pub struct Listing {
     pub git_error: Option<String>,
     /// Whether `include` adds a file that Git doesn't track.
     pub(crate) includes_untracked: bool,
+    /// The submodules that aren't checked out.
+    pub(crate) empty_submodules: Vec<String>,
 }
 
 impl Listing {
@@ -124,8 +126,14 @@ impl Listing {
             .collect()
     }
 
-    /// Fail if the release would contain a file that nobody has chosen, by adding it to Git or to `include`.
+    /// Fail if the release would contain a file that nobody has chosen, by adding it to Git or to `include`, or if it
+    /// would lack the files of a submodule.
     pub fn check_tracked(&self) -> Result {
+        if !self.empty_submodules.is_empty() {
+            let names = first_names(&self.empty_submodules, NAMES_SHOWN);
+            return Err(failed!("the release would lack Git submodules that aren't checked out: {names}")
+                .hint("run `git submodule update --init --recursive`, or list them in `exclude` in [tool.snakepit]"));
+        }
         // A project that is new in its repository has only untracked code.
         let is_new = self.untracked.iter().any(|path| path == MANIFEST);
         let is_expected = |path: &String| {
@@ -265,6 +273,8 @@ impl Walk<'_> {
             }
         } else if let Some(reason) = secrecy() {
             self.listing.left_out.push((name, reason));
+        } else if is_dir && git::is_empty_submodule(path) {
+            self.listing.empty_submodules.push(name);
         } else if is_dir {
             self.visit(path)?;
         } else if path

@@ -184,7 +184,7 @@ async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
     }
     fail(cluster.command(&["log", "verify", "--dir", folder]), 1);
     cluster.node_ref(1).lose_disk();
-    let (_, notes) = cluster.succeed(&["restore", folder, "--config", settings]);
+    let (_, notes) = cluster.succeed(&["restore", folder, "--keys", keys, "--config", settings]);
     assert!(notes.contains("the events 1 to "), "{notes}");
     for (path, bytes) in first.iter().zip(intact) {
         fs::write(path, bytes).unwrap();

@@ -129,7 +129,7 @@ impl Life {
         let (spare, outcome) = self.restore_on_spare(self.existing_key_folder());
         let notes = &outcome.notes;
         assert!(
-            outcome.code == 0,
+            outcome.has_restored(),
             "a successful backup cannot be restored: {notes}"
         );
         self.check_spare(spare, &outcome.json).await;
@@ -211,7 +211,7 @@ impl Life {
             .notes
             .lines()
             .filter(|line| line.starts_with("warning:"));
-        if outcome.code != 0 {
+        if !outcome.has_restored() {
             check_unusable(&mut spare, 1).await;
         } else if warnings.all(|warning| warning.contains("keys are missing")) {
             self.check_spare(spare, &outcome.json).await;

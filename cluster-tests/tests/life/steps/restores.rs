@@ -105,7 +105,9 @@ impl Life {
         let words = ["restore"]
             .into_iter()
             .chain(plan.words.iter().map(String::as_str));
-        let restored = self.machines.run(&[], &Vec::from_iter(words)).succeed();
+        let outcome = self.machines.run(&[], &Vec::from_iter(words));
+        assert!(outcome.has_restored(), "{}", outcome.notes);
+        let restored = outcome.json;
         let _ = fs::remove_dir_all(moved);
         let warns = restored["may_lack_writes"] == true;
         match source {

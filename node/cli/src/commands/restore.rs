@@ -11,7 +11,7 @@ use snakepit_storage::restore::Purpose;
 use crate::input::signals::interrupted;
 use crate::input::{MomentArg, RemovalArgs};
 use crate::output::print_note;
-use crate::{Context, Result, note};
+use crate::{Context, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -120,5 +120,10 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     note!(
         "hint: start this node; start the others with empty data directories, and add them with `snakepit cluster add`"
     );
+    // The directory stays, because the keys may be gone for good. A test copy is often meant to lack them.
+    if !restored.without_keys.is_empty() && !args.copy {
+        return Err(failed!("the restore is incomplete, because keys of sealed values are missing")
+            .hint("restore again with --keys; if the keys are lost, you can start the node, which has all other data"));
+    }
     Ok(())
 }

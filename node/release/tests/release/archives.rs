@@ -115,6 +115,25 @@ async fn include_and_exclude_override_git_but_secrets_must_be_named() {
 }
 
 #[test]
+fn submodules_must_be_checked_out() {
+    let project = Project::new();
+    let check = || list(&project.dir).unwrap().check_tracked();
+    git(&project.dir, "init");
+    git(&project.dir, "add .");
+    for name in ["empty", "vendor/library"] {
+        fs::create_dir_all(project.dir.join(name)).unwrap();
+    }
+    let link = format!("160000,{},vendor/library", "1".repeat(40));
+    git(
+        &project.dir,
+        &format!("update-index --add --cacheinfo {link}"),
+    );
+    assert_fails(check(), "checked out: vendor/library");
+    project.manifest("[tool.snakepit]\nexclude = ['vendor/library']");
+    check().unwrap();
+}
+
+#[test]
 fn untracked_files_must_be_chosen() {
     let project = Project::new();
     let check = || list(&project.dir).unwrap().check_tracked();

@@ -162,8 +162,8 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         return Ok(());
     }
     Err(
-        Error::unavailable("some nodes did not respond, or could not read their events").hint(
-            "verify them once they are running again, or verify their directories with --dir",
+        Error::unavailable("some nodes did not respond, may lack recent writes, or could not read their events").hint(
+            "verify them once they are running and have caught up, or verify their directories with --dir",
         ),
     )
 }

@@ -24,6 +24,20 @@ def test_the_life_of_a_session(api):
     assert session.problem(404, "PATCH session", {"ttl_s": 900})["missing"] == "session"
 
 
+def test_creating_a_session_again_only_raises_its_ttl(api):
+    session = api.at(session="again")
+    longest = 100 * 366 * 24 * 3600
+    for body, ttl_s in [
+        ({"ttl_s": 600}, 600),
+        ({}, 600),
+        ({"ttl_s": 900}, 900),
+        ({"ttl_s": 600}, 900),
+        ({"ttl_s": None}, longest),
+    ]:
+        session("PUT session", body)
+        assert session("GET session")["ttl_s"] == ttl_s
+
+
 def test_values_are_those_of_python(nodes, session):
     plain = [None, False, 2**70, 1.0, "", "Zoë\n", [], {"z": 1, "a": [None]}]
     marked = [({"__snakepit_bytes__": "MQ=="}, b"1"), ({"__snakepit_bytes__": ""}, b"")]

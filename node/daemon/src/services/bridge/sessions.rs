@@ -197,6 +197,22 @@ async fn renew(scope: &Scope, request: HeartbeatRequest) -> Reply<u64> {
     Ok((scope.propose_with_ttl(ttl_ms, body).await?.0, current_ms))
 }
 
+/// Raises a session's TTL to the requested one, where 0 stands for the default. A longer TTL stays.
+pub(crate) async fn extend_ttl(scope: Scope, request: HeartbeatRequest) -> Reply<()> {
+    let session_id = request.session_id;
+    let ttl_ms = ttl_ms(
+        request.ttl_seconds,
+        default_ttl_s(&scope.node.replica.settings),
+    )?;
+    let read = scope.read_rows(&session_id, |_, session, _| Ok(session.ttl_ms));
+    let (index, current_ms) = read.await?;
+    if ttl_ms <= current_ms {
+        return Ok((index, ()));
+    }
+    let body = Body::SetTtl(SetTtl { session_id, ttl_ms });
+    Ok((scope.propose_with_ttl(ttl_ms, body).await?.0, ()))
+}
+
 pub(crate) async fn cleanup_session(
     scope: Scope,
     request: CleanupSessionRequest,

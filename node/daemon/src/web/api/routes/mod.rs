@@ -44,7 +44,7 @@ pub(super) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
     Route::new(("GET", "/v1/sessions", "list_sessions"), cluster("ListSessions", false), &[],
         sessions::list, "List the sessions that you can access."),
     Route::new(("PUT", "/v1/session", "create_session"), bridge("InitializeSession"), &[IDEMPOTENCY_KEY_HEADER, IF_NONE_MATCH],
-        sessions::create, "Create a session. An existing session is left unchanged."),
+        sessions::create, "Create a session. An existing session only gets a longer TTL, if you ask for one."),
     Route::new(("GET", "/v1/session", "get_session"), bridge("GetSession"), &[],
         sessions::get, "Get a session and renew its TTL."),
     Route::new(("PATCH", "/v1/session", "change_session"), bridge("Heartbeat"), &[IDEMPOTENCY_KEY_HEADER],

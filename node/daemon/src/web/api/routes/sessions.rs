@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 use axum::Json;
 use axum::http::StatusCode;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use snakepit_machine::Rejection;
 use snakepit_proto::bridge::{
     CleanupSessionRequest, GetSessionRequest, GetSessionResponse, HeartbeatRequest,
@@ -16,7 +16,7 @@ use snakepit_proto::cluster::ListSessionsRequest;
 
 use super::{Caller, Limit, Paged, Problem, Result, Time, non_default, page};
 use crate::services::bridge::sessions::{
-    LONGEST_TTL, cleanup_session, get_session, heartbeat, initialize_session,
+    LONGEST_TTL, cleanup_session, extend_ttl, get_session, heartbeat, initialize_session,
 };
 use crate::services::cluster::list_sessions;
 use crate::web::api::condition::is_create_only;
@@ -91,42 +91,60 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Sess
 #[serde(deny_unknown_fields)]
 pub(super) struct NewSession {
     /// The session expires after this many seconds of inactivity. By default it doesn't expire, unless the node has
-    /// `session.default_ttl_s`.
-    ttl_s: Option<NonZeroU32>,
+    /// `session.default_ttl_s`. Null asks for that default. An existing session's TTL is raised to this one, but never lowered.
+    #[serde(default, deserialize_with = "present")]
+    #[schemars(with = "Option<NonZeroU32>")]
+    ttl_s: Option<Option<NonZeroU32>>,
     metadata: Option<BTreeMap<String, String>>,
     /// The data subject whose key encrypts the session's values. If set, the session id must start with `sealed:`.
     subject: Option<String>,
 }
 
+fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> std::result::Result<Option<T>, D::Error> {
+    T::deserialize(input).map(Some)
+}
+
 #[derive(Serialize, JsonSchema)]
 pub(super) struct SessionCreated {
     id: String,
-    /// False if the session already existed, in which case the request body was ignored.
+    /// False if the session already existed, in which case it keeps its metadata and subject.
     created: bool,
 }
 
 pub(super) async fn create(
-    caller: Caller,
+    mut caller: Caller,
     SessionQuery { session: id }: SessionQuery,
     Body(new): Body<NewSession>,
 ) -> Result<Json<SessionCreated>> {
+    let ttl_seconds = new.ttl_s.flatten().map_or(0, |ttl| ttl.get().into());
     let request = InitializeSessionRequest {
         session_id: id.clone(),
         metadata: new.metadata.unwrap_or_default(),
         config: Some(SessionConfig {
-            ttl_seconds: new.ttl_s.map_or(0, |ttl| ttl.get().into()),
+            ttl_seconds,
             ..Default::default()
         }),
         subject: new.subject.unwrap_or_default(),
-        ttl_is_minimum: new.ttl_s.is_none(),
+        ttl_is_minimum: ttl_seconds == 0,
         omit_tools: true,
     };
     let must_be_new = is_create_only(&caller)?;
-    let response = caller.write(&id, request, initialize_session).await?;
+    let response = caller.try_write(&id, request, initialize_session).await?;
     let created = response.created;
     if must_be_new && !created {
         let message = format!("session {id} exists; hint: use it, or choose another id");
         return Err(Problem::conflict(message).with_status(StatusCode::PRECONDITION_FAILED));
+    }
+    if !created && new.ttl_s.is_some() {
+        let request = HeartbeatRequest {
+            session_id: id.clone(),
+            ttl_seconds,
+            client_time: None,
+        };
+        // This is safe to repeat, and the request id belongs to the creation.
+        caller.read(request, extend_ttl).await?;
     }
     Ok(Json(SessionCreated { id, created }))
 }

@@ -152,14 +152,20 @@ impl Client {
         Ok(answer.map(|answer| answer.version))
     }
 
-    /// Create a pool, and return its version. Without `force`, this fails if another project or adapter has one of its
-    /// tools.
-    pub async fn add_pool(&self, name: &str, definition_json: &str, force: bool) -> Result<u64> {
+    /// Create a pool, or change the one that has `expected_version`, and return its new version. Without `force`, this fails
+    /// if the pool gets a tool that another project or adapter has.
+    pub async fn put_pool_checked(
+        &self,
+        name: &str,
+        definition_json: &str,
+        expected_version: Option<u64>,
+        force: bool,
+    ) -> Result<u64> {
         let request = PutPoolRequest {
             name: name.to_owned(),
             definition_json: definition_json.to_owned(),
-            expected_version: 0,
-            create_only: true,
+            expected_version: expected_version.unwrap_or(0),
+            create_only: expected_version.is_none(),
             refuse_overlaps: !force,
         };
         let answer = self.write(request, rpc!(Cluster::put_pool)).await?;

@@ -106,6 +106,23 @@ def test_only_another_adapter_is_refused(cluster: LocalCluster, client: Client, 
     assert client.call("send").value == "shop"
 
 
+def test_changed_settings_are_checked_too(cluster: LocalCluster, client: Client, folder: Path) -> None:
+    add(cluster, folder, "shop").check_returncode()
+    add(cluster, folder, "first").check_returncode()
+    billing = {"adapter": "billing", "python": sys.executable, "cwd": str(folder), "size": 1}
+    for name in ("new", "first"):
+        with pytest.raises(errors.Refused, match="also has the tools order"):
+            client.put_pool(name, billing)
+
+    command = [os.environ["SNAKEPIT_BIN"], "pool", "set", "first", "adapter=billing"]
+    command += ["--endpoints", cluster.endpoints[0]]
+    refused = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (refused.returncode, "also has the tools order" in refused.stderr) == (1, True)
+    subprocess.run([*command, "--force"], check=True)
+    assert client.put_pool("first", billing | {"slots": 1}) == 3, "the code is the same"
+    assert client.put_pool("new", billing, force=True) == 1
+
+
 def test_the_tools_of_a_template_may_overlap(cluster: LocalCluster, client: Client, folder: Path) -> None:
     for name in ("first", "second"):
         add(cluster, folder, name).check_returncode()

@@ -151,7 +151,7 @@ def test_a_loading_or_broken_pool_keeps_its_jobs(tmp_path: Path) -> None:
     with running(1, old_tools, 1) as nodes:
         client = nodes.client
         client.put_pool("any", pool_of(old_tools, 1) | {"adapter": "tests.support.adapters.AsyncPlain"})
-        client.put_pool("late", pool_of(isolation_tools, 1) | {"env": {"START_GATE": str(gate)}})
+        client.put_pool("late", pool_of(isolation_tools, 1) | {"env": {"START_GATE": str(gate)}}, force=True)
         wait_until(lambda: {"any", "late"} <= {worker.pool for worker in client.workers()})
         assert client.submit("other", pool="any").result(WAIT_S) == ["other", {}]
         job = client.submit("echo", text="mine")

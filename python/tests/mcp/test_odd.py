@@ -175,7 +175,7 @@ def late() -> int:
     return 1
 """
     with cluster.connect() as client:
-        client.put_pool("late", pool(tmp_path, source))
+        client.put_pool("late", pool(tmp_path, source), force=True)
     wait_until((tmp_path / "importing").exists)
     call = mcp.message("tools/call", {"name": "late"})
     with mcp.begin(mcp.message("tools/list")) as listing, mcp.begin(call) as calling:

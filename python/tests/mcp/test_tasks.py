@@ -163,7 +163,7 @@ def test_a_pool_that_starts_keeps_its_own_wait_for_job(mcp_cluster: LocalCluster
     mcp = Mcp(mcp_cluster.mcp_urls[0])
     message = mcp.message("tools/call", {"name": "wait_for_job", "arguments": {"job_id": "42"}})
     with mcp_cluster.connect() as client:
-        client.put_pool("own", definition | settings)
+        client.put_pool("own", definition | settings, force=True)
         try:
             wait_until(lambda: any(worker.pool == "own" for worker in client.workers()))
             with mcp.begin(message) as connection:

@@ -205,10 +205,11 @@ impl ClusterPools {
         let definition = prepare_definition(&request.definition_json, stored)
             .map_err(|problem| Failure::Invalid(format!("pool {}: {problem}", request.name)))?;
         let (pool, definition_json) = check_definition(&request.name, &definition)?;
-        if request.refuse_overlaps && stored.is_none() {
-            self.catalog.check_new_pool(&pool).await?;
-        }
         self.check_matches_release(&pool).await?;
+        let before = stored.and_then(|stored| parse_pool(&pool.name, stored).ok());
+        if request.refuse_overlaps && !before.is_some_and(|before| runs_same_code(&before, &pool)) {
+            self.catalog.check_overlaps(&pool).await?;
+        }
         prepare_schedules(&self.replica, &pool).await?;
         let body = Body::PutPool(PutPool {
             definition_json,
@@ -233,19 +234,13 @@ impl ClusterPools {
         let current_release = row.pools.get(&pool.name).and_then(|it| it.current.as_ref());
         let deployed_settings =
             current_release.and_then(|it| parse_pool(&pool.name, &it.definition_json).ok());
-        let code_source = |it: &PoolSettings| {
-            let code = (it.adapter.clone(), it.env.get("PYTHONPATH").cloned());
-            (code, it.interpreter(), it.cwd.clone(), it.command.clone())
-        };
         if current_release.is_some() && pool.is_fleet() {
             return Err(Failure::Refused(format!(
                 "pool {0} is deployed, so the nodes run its workers; hint: first run `snakepit pool rm {0}`",
                 pool.name
             )));
         }
-        if deployed_settings
-            .is_some_and(|deployed_settings| code_source(&deployed_settings) != code_source(pool))
-        {
+        if deployed_settings.is_some_and(|deployed| !runs_same_code(&deployed, pool)) {
             return Err(Failure::Refused(format!(
                 "pool {} is deployed, so its release decides adapter, python, venv, cwd, command and env.PYTHONPATH; hint: change them in pyproject.toml, and deploy",
                 pool.name
@@ -362,6 +357,15 @@ async fn sample_starvation(replica: Arc<Replica>, pools: Pools) {
         let interval = replica.read_blocking(sample).await;
         tokio::time::sleep(interval.unwrap_or(Duration::from_secs(1))).await;
     }
+}
+
+/// Whether two pools' settings load the same code.
+fn runs_same_code(one: &PoolSettings, other: &PoolSettings) -> bool {
+    let code_source = |it: &PoolSettings| {
+        let code = (it.adapter.clone(), it.env.get("PYTHONPATH").cloned());
+        (code, it.interpreter(), it.cwd.clone(), it.command.clone())
+    };
+    code_source(one) == code_source(other)
 }
 
 #[cfg(test)]

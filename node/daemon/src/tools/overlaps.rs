@@ -1,5 +1,5 @@
 //! Handles tools that pools of equal rank have although they belong to different projects or adapters. Such an overlap is
-//! refused when a deploy or `pool add` would create it. If one exists anyway, a request must say which pool it means.
+//! refused when a deploy or a pool's new settings would create it. If one exists anyway, a request must say which pool it means.
 //!
 //! Stored jobs without a pool are not checked, so they still run in any pool that has their tool.
 
@@ -17,7 +17,7 @@ use crate::failure::Failure;
 
 /// The tools of the templates of `snakepit init` and `snakepit gen adapter`. A second project from a template must deploy.
 const TEMPLATE_TOOLS: [&str; 5] = ["add_up", "chat", "count", "greet", "review_refund"];
-/// How long a new pool's adapter may take to load before the pool is added without a check.
+/// How long a pool's new adapter may take to load before the pool is stored without a check.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const NAMES_SHOWN: usize = 10;
 
@@ -30,7 +30,7 @@ impl Overlaps {
     pub(super) fn refusal(&self) -> Option<String> {
         let problem = self.describe(|tool| !TEMPLATE_TOOLS.contains(&tool))?;
         Some(format!(
-            "{problem}, so calls that name no pool would fail; hint: rename the tools, or pass --force if every caller names its pool"
+            "{problem}, so calls that name no pool would fail; hint: rename the tools, or pass --force or force=True if every caller names its pool"
         ))
     }
 
@@ -98,9 +98,9 @@ impl Catalog {
         overlaps
     }
 
-    /// Loads a new pool's adapter in a worker that gets no calls, and fails if it would create an overlap. A pool whose
+    /// Loads a pool's new adapter in a worker that gets no calls, and fails if it would create an overlap. A pool whose
     /// tools this node can't find out passes, because a pool may be added before its adapter is installed.
-    pub(super) async fn check_new_pool(&self, settings: &PoolSettings) -> Result<(), Failure> {
+    pub(super) async fn check_overlaps(&self, settings: &PoolSettings) -> Result<(), Failure> {
         let source = CodeSource::of(settings, PoolKind::Managed);
         let rivals = self.collect_from("", |view| is_rival(view, &source).then_some(()));
         let missing_labels =

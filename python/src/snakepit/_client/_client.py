@@ -499,13 +499,15 @@ class Client:
         expected_version: int = 0,
         create_only: bool = False,
         allow_secrets: bool = False,
+        force: bool = False,
     ) -> int:
         """Create a worker pool on all nodes, or replace its definition. Returns the new version.
 
         `definition` holds pool settings such as `adapter` and `size`; see docs/reference/settings.md. Raises
         Conflict if `expected_version` doesn't match the current version, and AlreadyExists if `create_only`
         is set and the pool exists. The event log keeps the definition forever, so a variable in `env` whose
-        name suggests a secret raises Invalid, unless you pass `allow_secrets`.
+        name suggests a secret raises Invalid, unless you pass `allow_secrets`. Raises Refused if the pool
+        gets a tool that another project or adapter has, unless you pass `force`.
         """
         call = pools.put(
             name,
@@ -513,6 +515,7 @@ class Client:
             expected_version=expected_version,
             create_only=create_only,
             allow_secrets=allow_secrets,
+            force=force,
         )
         return self._sender.send(call)
 

@@ -28,7 +28,7 @@ def start_pool(project: Project, adapter: str, settings: Settings, launch: Launc
             for _ in _poll(deadline, launch):
                 if all(worker.pool != project.name for worker in client.workers()):
                     break
-        client.put_pool(project.name, definition, allow_secrets=True)
+        client.put_pool(project.name, definition, allow_secrets=True, force=True)
     for endpoint in launch.endpoints:
         with connect(endpoint) as client:
             for _ in _poll(deadline, launch):

@@ -62,7 +62,9 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     let client = context.client()?;
     set_adapter_dir(&client, &mut settings);
     let definition = Json::Object(settings).to_string();
-    let version = client.add_pool(&name, &definition, force).await?;
+    let version = client
+        .put_pool_checked(&name, &definition, None, force)
+        .await?;
     let mut pool = None;
     if !wait.is_zero() {
         let fetch_pool = || async {

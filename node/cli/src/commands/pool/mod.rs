@@ -55,7 +55,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Set(args) => set::run(context, args).await,
         Verb::Resize { name, size } => {
             let setting = assignment(&format!("size={size}")).map_err(Error::usage)?;
-            let (version, _) = change(context, &name, vec![setting], false).await?;
+            let (version, _) = change(context, &name, vec![setting], false, false).await?;
             let sentence = format!("set the size of {name} to {size} on each node");
             let json = json!({ "name": name, "size": size, "version": version });
             context.done(&sentence, &json)

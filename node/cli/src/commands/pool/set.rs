@@ -29,11 +29,14 @@ pub(crate) struct Args {
     /// Allow environment variables whose names suggest a secret, although the event log keeps their values
     #[arg(short, long)]
     yes: bool,
+    /// Change the pool's code even if another project or adapter has one of its new tools; callers must then name a pool
+    #[arg(long)]
+    force: bool,
 }
 
 pub(super) async fn run(context: &Context, args: Args) -> Result {
     let name = &args.name;
-    let (version, previous) = change(context, name, args.settings, args.yes).await?;
+    let (version, previous) = change(context, name, args.settings, args.yes, args.force).await?;
     let began = Instant::now();
     let json = json!({ "name": name, "version": version });
     context.done(&format!("{name} is at version {version}"), &json)?;
@@ -87,12 +90,13 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
 }
 
 /// Change a pool's settings, and return its new version and its previous definition. Fails if the pool changes
-/// concurrently. `sends_secrets` allows new secrets in `env`.
+/// concurrently. `sends_secrets` allows new secrets in `env`, and `force` allows tools that another pool has.
 pub(super) async fn change(
     context: &Context,
     name: &str,
     settings: Vec<Assignment>,
     sends_secrets: bool,
+    force: bool,
 ) -> Result<(u64, String)> {
     let client = context.client()?;
     let mut pool = fetch_changeable(&client, name).await?;
@@ -101,8 +105,8 @@ pub(super) async fn change(
     apply(&mut pool.definition, settings)?;
     check_secrets(environment.as_ref(), &pool.definition, sends_secrets)?;
     let definition = Json::Object(pool.definition).to_string();
-    let request = client.put_pool(name, &definition, pool.version, false);
-    Ok((request.await?.value, previous))
+    let request = client.put_pool_checked(name, &definition, Some(pool.version), force);
+    Ok((request.await?, previous))
 }
 
 /// Refuse new secrets in `env`, because the event log keeps a pool's settings forever. `before` is the previous

@@ -121,7 +121,13 @@ def list_pools() -> Call[list[Pool]]:
 
 
 def put(
-    name: str, definition: Mapping[str, Any], *, expected_version: int, create_only: bool, allow_secrets: bool
+    name: str,
+    definition: Mapping[str, Any],
+    *,
+    expected_version: int,
+    create_only: bool,
+    allow_secrets: bool,
+    force: bool,
 ) -> Call[int]:
     """Create a pool, or replace its definition."""
     env = None if allow_secrets else definition.get("env")
@@ -137,6 +143,7 @@ def put(
         definition_json=to_json(definition, "definition"),
         expected_version=expected_version,
         create_only=create_only,
+        refuse_overlaps=not force,
     )
     return Scope().call(_methods.PUT_POOL, request, lambda response: int(response.version))
 

@@ -50,6 +50,8 @@ pub struct DeclaredSchedule {
     pub last_state: String,
     /// Whether the pool's workers are known to lack its tool.
     pub lacks_tool: bool,
+    /// The times that are due, but have no run yet.
+    pub waiting: Option<Dropped>,
     /// The due times that it has dropped recently.
     pub dropped: Option<Dropped>,
     /// Why it is paused, if its variable has another value than `true`.
@@ -150,6 +152,9 @@ impl Client {
                 name,
                 state,
                 next_run_ms: next_run_ms.filter(|_| !is_dev && !is_paused),
+                waiting: cursor
+                    .waiting(now_ms, now_ms)
+                    .filter(|_| !is_dev && !is_paused),
                 last_job: (!cursor.last_job.is_empty())
                     .then(|| JobId::new(&cursor.last_job, &session_id)),
                 last_state: cursor.last_state,

@@ -240,12 +240,12 @@ impl Planner<'_> {
             return Ok(None);
         }
         let cursor: Option<Cursor> = parse(value(session::cursor_variable(name))?);
-        Ok(cursor.and_then(|it| {
-            let after_ms = it.after_ms.max(self.pool.created_ms);
-            let mut times =
-                Dropped::between(&it.cron, after_ms, self.pool.updated_ms, self.now_ms)?;
-            times.first_ms = it.owed_ms.unwrap_or(times.first_ms);
-            Some(times)
+        Ok(cursor.and_then(|mut cursor| {
+            cursor.after_ms = cursor.after_ms.max(self.pool.created_ms);
+            cursor
+                .owed_ms
+                .take_if(|due_ms| *due_ms <= self.pool.created_ms);
+            cursor.waiting(self.pool.updated_ms, self.now_ms)
         }))
     }
 

@@ -86,6 +86,20 @@ impl fmt::Display for Dropped {
 impl Cursor {
     /// The state of a run that hasn't ended.
     pub const OPEN: &str = "open";
+
+    /// The times up to `until_ms` that have no run yet, including the one that an earlier expression has left.
+    pub fn waiting(&self, until_ms: u64, at_ms: u64) -> Option<Dropped> {
+        let own = Dropped::between(&self.cron, self.after_ms, until_ms, at_ms);
+        let Some(owed_ms) = self.owed_ms else {
+            return own;
+        };
+        Some(Dropped {
+            cron: self.cron.clone(),
+            first_ms: owed_ms,
+            last_ms: own.map_or(owed_ms, |own| own.last_ms),
+            at_ms,
+        })
+    }
 }
 
 /// The id of a pool's session.

@@ -273,6 +273,18 @@ fn a_removal_reports_the_time_that_was_waiting() {
 }
 
 #[test]
+fn a_removal_reports_the_time_that_a_change_has_kept() {
+    let mut cluster = Cluster::with(&[HOURLY]);
+    cluster.after(60);
+    cluster.after(70);
+    cluster.deploy(&[("a", "pay", "45 * * * *")]);
+    assert_eq!(cluster.after(1), NONE);
+    cluster.deploy(&[]);
+    assert_eq!(cluster.after(0), NONE);
+    assert_eq!(cluster.dropped, ["a: the run that was due on 02:00"]);
+}
+
+#[test]
 fn a_paused_schedule_is_not_overdue_and_drops_nothing() {
     let mut cluster = Cluster::with(&[HOURLY]);
     cluster.write("a.paused", Some(Value::String("no".into())));

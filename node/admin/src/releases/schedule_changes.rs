@@ -5,7 +5,7 @@ use std::fmt;
 use serde::Serialize;
 use snakepit_client::{Client, DeclaredSchedule, Pool, ScheduleState};
 use snakepit_report::Result;
-use snakepit_schedule::session::{Cursor, Dropped};
+use snakepit_schedule::session::Cursor;
 use snakepit_schedule::{Declaration, Schedule, Schedules, cron};
 
 /// A schedule that a release adds, changes or removes.
@@ -80,34 +80,28 @@ pub async fn schedule_changes(
             notes,
         });
     }
-    changes.extend(before.into_iter().map(|(name, schedule)| {
-        ScheduleChange {
-            paused: is_paused(&name),
-            notes: state(&name)
-                .map(|it| describe_removal(it, now_ms))
-                .unwrap_or_default(),
-            name,
-            change: "removed",
-            schedule,
-            next_run_ms: None,
-        }
+    changes.extend(before.into_iter().map(|(name, schedule)| ScheduleChange {
+        paused: is_paused(&name),
+        notes: state(&name).map(describe_removal).unwrap_or_default(),
+        name,
+        change: "removed",
+        schedule,
+        next_run_ms: None,
     }));
     changes
 }
 
 /// Names the due times that a removed schedule leaves without a run. The leader may have recorded them already.
-fn describe_dropped(earlier: &DeclaredSchedule, now_ms: u64) -> Option<String> {
+fn describe_dropped(earlier: &DeclaredSchedule) -> Option<String> {
     let expression = earlier.schedule.expression();
-    let waiting = earlier
-        .next_run_ms
-        .and_then(|due_ms| Dropped::between(&expression, due_ms - 1, now_ms, now_ms));
+    let waiting = earlier.waiting.clone();
     let times = waiting.or(earlier.dropped.clone().filter(|it| it.cron == expression))?;
     Some(format!(
         "nothing makes up for {times}; if that work is still owed, see docs/guides/schedules.md#run-it-now"
     ))
 }
 
-fn describe_removal(removed: &DeclaredSchedule, now_ms: u64) -> Vec<String> {
+fn describe_removal(removed: &DeclaredSchedule) -> Vec<String> {
     let open_run = removed
         .last_job
         .as_ref()
@@ -115,7 +109,7 @@ fn describe_removal(removed: &DeclaredSchedule, now_ms: u64) -> Vec<String> {
     let overlap = open_run.map(|job| {
         format!("its run {job} is still open; if you renamed the schedule, the next run doesn't wait for that one unless the tool is serial")
     });
-    describe_dropped(removed, now_ms)
+    describe_dropped(removed)
         .into_iter()
         .chain(overlap)
         .collect()

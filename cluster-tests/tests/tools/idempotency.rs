@@ -8,8 +8,8 @@ use serde_json::json;
 use snakepit_client::{CallRequest, EventFilter, EventQuery};
 use snakepit_cluster_tests::tools::{Lines, call, in_session, run_tool, wire_request};
 use snakepit_cluster_tests::{Cluster, Spec, audit, eventually, raw};
-use snakepit_proto::bridge::ExecuteToolResponse;
-use snakepit_proto::headers::{DONE, ERROR_KIND, IDEMPOTENCY_KEY};
+use snakepit_proto::bridge::{ExecuteToolResponse, InitializeSessionRequest};
+use snakepit_proto::headers::{DONE, ERROR_KIND, IDEMPOTENCY_KEY, REQUEST_ID};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
@@ -75,6 +75,27 @@ async fn a_call_ends_although_the_node_is_at_its_limit_of_requests() {
     assert_eq!(repeated.call_id, first.call_id);
     std::fs::write(end.path(), "").unwrap();
     long.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_refuses_a_key_without_a_request_id() {
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    let mut bridge = cluster.bridge(1).await;
+    let create = |headers| {
+        let request = InitializeSessionRequest {
+            session_id: "s".into(),
+            ..Default::default()
+        };
+        raw::with_metadata(request, headers)
+    };
+    let both = [(IDEMPOTENCY_KEY, "key"), (REQUEST_ID, "key")];
+    let status = bridge
+        .initialize_session(create(&both[..1]))
+        .await
+        .unwrap_err();
+    assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
+    let response = bridge.initialize_session(create(&both[..])).await.unwrap();
+    assert!(response.into_inner().created);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -109,6 +109,12 @@ impl ToolCall {
         idempotent.is_some_and(|text| text == "true")
     }
 
+    /// Whether the caller forbids a second run, even if the tool is marked as idempotent.
+    pub fn forbids_rerun(&self) -> bool {
+        let idempotent = self.request.metadata.get("idempotent");
+        idempotent.is_some_and(|text| text == "false")
+    }
+
     /// Whether the deadline is later than the end of a pause.
     pub fn has_time_for(&self, pause: Duration) -> bool {
         self.deadline

@@ -222,6 +222,19 @@ def test_slow_atomic_tool_runs_again(client: Client, tmp_path: Path, background:
     assert (call.result().attempts, session["number"]) == (2, 11)
 
 
+def test_a_caller_can_forbid_a_second_run(
+    client: Client, tmp_path: Path, background: ThreadPoolExecutor
+) -> None:
+    with pool(client, "once"):
+        call = background.submit(client.call, "hold_again", pool="once", idempotent=False, at=str(tmp_path))
+        wait_until((tmp_path / "begun-1").exists)
+        (tmp_path / "go-2").touch()
+        client.control_workers("kill", pool="once")
+        with pytest.raises(errors.Unknown):
+            call.result(WAIT_S)
+    assert not (tmp_path / "begun-2").exists()
+
+
 @pytest.mark.parametrize("tool", ["pay", "hold_again"])
 def test_one_key_has_one_answer_although_a_node_stood_still(
     nodes: LocalCluster, each: list[Client], tmp_path: Path, background: ThreadPoolExecutor, tool: str

@@ -34,6 +34,8 @@ impl Router {
         mut request: ExecuteToolRequest,
         mode: CallMode,
     ) -> Result<ToolCall, Failure> {
+        // A key that stays in the context belongs to a write, which refuses it.
+        let key_in_header = std::mem::take(&mut context.idempotency_key);
         // The log records whether a call returns a stream.
         request.stream = mode != CallMode::Unary;
         let correlation_id = correlation::resolve_for_call(&mut request, &context.correlation_id)?;
@@ -59,7 +61,7 @@ impl Router {
         let timeouts = [parse_timeout(&request)?, context.timeout];
         let timeout = timeouts.into_iter().flatten().min();
         let pool = request.metadata.get(POOL_KEY).cloned().unwrap_or_default();
-        let idempotency_key = match context.idempotency_key.as_str() {
+        let idempotency_key = match key_in_header.as_str() {
             "" => id_from_metadata(&request, IDEMPOTENCY_KEY, ID_BYTES_MAX)?,
             key => key.to_owned(),
         };

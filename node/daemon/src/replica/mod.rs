@@ -232,6 +232,11 @@ impl Replica {
         let session_id = body.session_id().to_owned();
         context.check_session(&session_id)?;
         trace_session_id(&session_id);
+        if !context.idempotency_key.is_empty() && context.origin.request_id.is_empty() {
+            return Err(Failure::Invalid(
+                "x-snakepit-idempotency-key only deduplicates tool calls; hint: send the key of a write as x-snakepit-request-id".into(),
+            ));
+        }
         let has_client_request_id =
             !origin.request_id.is_empty() && request_ids::has_client_request_id(&body);
         let mut command = Command { origin, body };

@@ -258,9 +258,11 @@ impl Catalog {
         is_found
     }
 
-    /// Whether the caller or the tool's author allows a call to run more than once.
+    /// Whether the caller or the tool's author allows a call to run more than once. The caller's choice comes first.
     pub(crate) fn is_idempotent(&self, call: &ToolCall) -> bool {
-        call.is_idempotent() || self.is_marked_idempotent(call.tool(), &call.pool) == Some(true)
+        call.is_idempotent()
+            || (!call.forbids_rerun()
+                && self.is_marked_idempotent(call.tool(), &call.pool) == Some(true))
     }
 }
 

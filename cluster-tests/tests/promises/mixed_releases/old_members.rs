@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use snakepit_cluster_tests::{Cluster, Spec};
+use snakepit_cluster_tests::{Cluster, Spec, eventually};
 use snakepit_machine::VERSIONS;
 
 use super::file_in;
@@ -52,8 +52,12 @@ async fn a_rolling_upgrade_is_refused_without_harm_and_a_full_stop_works() {
     cluster.restart(&cluster.ids()).await;
     write(&cluster, "after").await;
     cluster.agree().await;
-    for status in cluster.statuses().await.unwrap() {
-        assert!(VERSIONS.contains(&status.machine_version));
+    for id in cluster.ids() {
+        eventually("the node has the newest version", || async {
+            let version = cluster.status(id).await.machine_version;
+            (version == *VERSIONS.end()).then_some(()).ok_or(version)
+        })
+        .await;
     }
     cluster.verify().await;
 }

@@ -23,7 +23,9 @@ from snakepit.integrations._extras import require_minimum
 from snakepit.integrations._pydantic_ai.deps import Tracker
 from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn
 from tests.frameworks.test_pydantic_ai import caller, question, twice
+from tests.tools import test_steps
 
+marks = test_steps.marks
 pytestmark = pytest.mark.filterwarnings("ignore:a retry of the agent may differ")
 
 
@@ -95,7 +97,11 @@ class Login(NamedTuple):
     password: str | None = None
 
 
-def test_standard_types_in_deps_are_replayed(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("is_new", [True, False])
+def test_standard_types_in_deps_are_replayed(
+    is_new: bool, marks: dict[int, bool], caplog: pytest.LogCaptureFixture
+) -> None:
+    marks.update({1: is_new, 2: is_new})
     values = [
         *(Path("a"), {PureWindowsPath("c:/b")}, {Path("a"): b"\xff"}, Login(Path("a")), range(1, 9, 2)),
         *(ip_address("::1"), ip_network("10.0.0.0/8"), HttpUrl("https://example.com/a")),

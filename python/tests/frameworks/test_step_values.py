@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -13,14 +14,19 @@ import openai
 import pytest
 from langchain_core.language_models import GenericFakeChatModel
 from langchain_core.messages import AIMessage, BaseMessage, HumanMessage
+from openai.types import CompletionUsage
 from openai.types.chat import ChatCompletion, ChatCompletionMessage
-from pydantic import BaseModel, Field, computed_field
+from pydantic import BaseModel, Field, computed_field, create_model
 from pydantic_ai import Agent, BinaryContent, ModelMessage, ModelRequest, UserPromptPart
 from pydantic_ai.models.test import TestModel as ScriptedModel
 
 from snakepit import RetryLater, current_job, errors, step, testing
 from snakepit._values import _encoding
+from snakepit.worker._jobs._step_results import StepResults
 from snakepit.worker._jobs._step_values import StepValues
+from tests.tools import test_steps
+
+marks = test_steps.marks
 
 TEXT = {"type": "output_text", "text": '{"city": "Oslo"}', "annotations": []}
 CALL = {"id": "c", "type": "function", "function": {"name": "book", "arguments": "{}"}}
@@ -142,6 +148,21 @@ def test_anthropic() -> None:
     ]
 
 
+def test_a_step_returns_what_the_sdk_returned() -> None:
+    provider = Provider()
+    originals = [
+        provider.openai.chat.completions.create(model="m", messages=QUESTION),
+        provider.openai.responses.parse(model="m", input="Hi", text_format=Place),
+        provider.anthropic.messages.create(model="m", max_tokens=1, messages=QUESTION),
+        AIMessage("", tool_calls=[{"name": "book", "args": {}, "id": "c"}], vendor="x"),
+        *Agent(ScriptedModel(), output_type=Place).run_sync("Where?").all_messages(),
+    ]
+    copies = replayed(step(lambda: originals, name="all"))
+    assert copies == originals
+    assert copies[0].to_dict(warnings=False) == REPLIES["/v1/chat/completions"]
+    assert copies[0]._request_id == originals[0]._request_id
+
+
 def test_a_session_stores_what_the_sdk_would_send() -> None:
     provider = Provider()
     completion = provider.openai.chat.completions.create(model="m", messages=QUESTION)
@@ -217,7 +238,24 @@ def test_langchain() -> None:
     assert sum(chunks[1:], chunks[0]).content == "It is booked"
 
 
-def test_steps_that_0_4_0_has_stored_or_must_read(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("change", ["add", "remove"])
+def test_an_update_of_an_sdk_blocks_nothing(change: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    module = sys.modules[CompletionUsage.__module__]
+    fields: Any = {"total_tokens": (int, ...)}
+    if change == "add":
+        fields |= {"prompt_tokens": (int, ...), "completion_tokens": (int, ...), "cost": (int, ...)}
+    updated = create_model("CompletionUsage", __base__=openai.BaseModel, __module__=module.__name__, **fields)
+    results = StepResults(lambda: None, "ask", converts=True)
+    stored, _ = results.encode(CompletionUsage(prompt_tokens=1, completion_tokens=2, total_tokens=3))
+    monkeypatch.setattr(module, "CompletionUsage", updated)
+    usage = results.read(stored)
+    assert (type(usage), usage.total_tokens, getattr(usage, "cost", None)) == (updated, 3, None)
+
+
+def test_steps_that_0_4_0_has_stored_or_must_read(
+    monkeypatch: pytest.MonkeyPatch, marks: dict[int, bool]
+) -> None:
+    marks.update({1: False, 2: False})
     messages = [HumanMessage("Hi", id="1"), ModelRequest([UserPromptPart("Hi")], run_id="1")]
     key = json.dumps(["ask", {"history": json.loads(_encoding.encode_json(messages))}], sort_keys=True)
     replies = [AIMessage("Hello", id="2")]
@@ -230,8 +268,9 @@ def test_steps_that_0_4_0_has_stored_or_must_read(monkeypatch: pytest.MonkeyPatc
         with monkeypatch.context() as patch:
             if current_job().attempt == 1:
                 patch.setattr(StepValues, "digest", lambda *_, **__: hashlib.sha256(key.encode()).digest())
-            return step(ask, name="ask")(messages)
+            reply = step(ask, name="ask")(messages)
+        stored, _ = StepResults(ask, "ask", converts=True).encode(reply)
+        assert _encoding.decode(stored.value) == reply.model_dump()
+        return reply
 
-    reply = replayed(call)
-    stored, _ = StepValues(ask, "ask", converts=True).encode(reply)
-    assert _encoding.decode(stored.value) == reply.model_dump()
+    replayed(call)

@@ -12,7 +12,7 @@ from contextvars import copy_context
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import pytest
 from hypothesis import given, settings
@@ -342,6 +342,8 @@ def returning(hint: Any, value: Any, **options: Any) -> Any:
         (Colour, 2),
         (Verdict, {"amount": 5000}),
         (Verdict, {"is_approved": "no"}),
+        (Verdict, Verdict.model_construct(amount=5000)),
+        (Annotated[int, Field(le=5)], 6),
         (Verdict | None, {"note": None, "amount": 5000}),
         (dict[int, list[Verdict]], {1: [None, Verdict.model_construct(amount=5000)]}),
     ],
@@ -365,8 +367,24 @@ def test_another_misfit_is_kept_with_a_warning(
 
 def test_only_a_step_without_each_call_converts_its_result() -> None:
     assert returning(Verdict, {"amount": 5}) == Verdict(amount=5)
-    assert step(lambda: Frozen((1,)), name="exact", each_call=True)() == Frozen((1,))
-    assert step(lambda: Frozen((1,)), name="as before")() == {"value": [1]}
+    assert returning(Verdict, {"amount": 5}, each_call=True) == {"amount": 5}
+
+
+@pytest.mark.parametrize(("is_new", "expected"), [(True, Frozen((1,))), (False, {"value": [1]})])
+def test_only_an_earlier_job_gets_an_unannotated_result_as_json(
+    is_new: bool, expected: Any, marks: dict[int, bool]
+) -> None:
+    marks.update({1: is_new, 2: is_new})
+    seen = []
+
+    def run() -> None:
+        seen.append(step(lambda: Frozen((1,)), name="frozen")())
+        if current_job().attempt == 1:
+            raise RetryLater(0)
+
+    with testing.connect([run]) as client:
+        client.submit("run").result()
+    assert seen == [expected] * 2
 
 
 def test_an_async_generator_sets_its_result() -> None:

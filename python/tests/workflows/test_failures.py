@@ -11,16 +11,22 @@ import threading
 import time
 import types
 import urllib.error
+from datetime import datetime
 from decimal import Decimal
+from pathlib import Path
+from zoneinfo import ZoneInfo
 
 import httpx
 import pydantic
 import pytest
 
 from snakepit import step, testing, workflow
-from snakepit.errors import Denied, ToolError, VariableNotFoundError
+from snakepit.errors import Denied, Invalid, ToolError, VariableNotFoundError
 from snakepit.worker._workflows._outcomes import exception_of, failure
+from tests.tools import test_steps
 from tests.workflows.programs import Declined
+
+marks = test_steps.marks
 
 
 class GaveUp(Exception):
@@ -74,6 +80,52 @@ def test_an_exception_keeps_its_class_message_and_attributes(error, attributes):
     assert str(rebuilt) == str(error)
     for name in attributes.split():
         assert getattr(rebuilt, name) == getattr(error, name)
+
+
+class Customer(pydantic.BaseModel):
+    name: str
+    key: pydantic.SecretStr | None = None
+    card: str = pydantic.Field("", exclude=True, repr=False)
+    _login: str = ""
+
+
+@pytest.mark.parametrize("kind", [GaveUp, subprocess.SubprocessError])
+def test_hidden_fields_of_attributes_are_not_stored(kind):
+    error = kind("no")
+    error.details = Customer(name="Ann", card="hunter2")
+    error.details._login = "hunter2"
+    error.errors = [Customer(name="Bob", key="hunter2")] if kind is GaveUp else []
+    assert b"hunter2" not in failure(error).value.data
+    rebuilt = replayed(error)
+    assert (rebuilt.details.name, len(rebuilt.errors)) == ("Ann", len(error.errors))
+    with pytest.raises(Invalid, match=r"Customer\.card was neither sent nor stored"):
+        _ = rebuilt.details.card
+
+
+@pytest.mark.parametrize("kind", [GaveUp, subprocess.SubprocessError])
+def test_attributes_arrive_like_the_results_of_steps(kind):
+    error = kind("no")
+    due = datetime(2027, 3, 13, 9, tzinfo=ZoneInfo("America/New_York"))
+    error.details = {"due": due, "file": Path("a"), "raw": {"__snakepit_class__": "decimal:Decimal"}}
+    details = replayed(error).details
+    assert (details, details["due"].tzinfo) == (error.details, due.tzinfo)
+
+
+def test_an_earlier_job_gets_attributes_from_snapshots(marks):
+    marks[1] = False
+
+    @step(retries=0)
+    def fail():
+        raise Declined(code=(Path("a"), Decimal(1)))
+
+    @workflow
+    def run():
+        with pytest.raises(Declined) as caught:
+            fail()
+        return caught.value.code == ("a", Decimal(1))
+
+    with testing.connect([run]) as client:
+        assert client.submit("run").result()
 
 
 def test_groups_and_causes_are_kept():

@@ -6,6 +6,7 @@ the session, is opaque: we notice only that it is added, removed or replaced.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 import hashlib
@@ -25,11 +26,15 @@ from pydantic import BaseModel, Secret, SecretBytes, SecretStr
 from pydantic_ai.ui import StateDeps
 
 from snakepit._own_code import is_library
-from snakepit._values import _encoding, _snapshots
+from snakepit._running import has_safe_defaults
+from snakepit._tools import _hidden
+from snakepit._tools._records import record_class
+from snakepit._values import _snapshots
 from snakepit._values._redaction import redact_strictly
-from snakepit.integrations._pydantic_ai import standard_types
+from snakepit.integrations._parts import ROOM_BYTES
+from snakepit.integrations._pydantic_ai import former_results, standard_types
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay, warn_early
-from snakepit.integrations._pydantic_ai.results import UNSTORABLE, exact_copy
+from snakepit.integrations._pydantic_ai.results import STORING_ERRORS, UNSTORABLE, exact_copy
 
 _SCALARS: Final = (NoneType, int, float, str, bytes, Decimal, UUID, date, time, timedelta, Enum, range)
 _SEQUENCES: Final = (list, tuple, deque, set, frozenset)
@@ -39,6 +44,8 @@ _DEPTH_MAX: Final = 16
 _ABSENT: Final = ""
 # The event log is permanent, so it gets neither the value nor the digest of what looks like a credential.
 _WITHHELD: Final = "withheld"
+# Stands for the digest of an excluded field, from which its value could be guessed.
+_EXCLUDED: Final = "excluded"
 _SECRET_NAME: Final = re.compile(
     r"(?i)(token|jwt|secrets?|password|(api|access|secret|private).?key|authorization|cookies?|credentials?)$"
 )
@@ -54,7 +61,7 @@ class Change(TypedDict):
     # Other code may hold the same list or map, so a replay must not replace it.
     in_place: bool
     value: NotRequired[Any]
-    # In place of a value that needs `standard_types`.
+    # In jobs that began before state machine version 18: in place of a value that needs `standard_types`.
     snapshot: NotRequired[str]
     # If the value can't be stored: whether it holds data, unlike a client that a tool opens on demand.
     is_data: NotRequired[bool]
@@ -69,6 +76,8 @@ class _Node:
     members: dict[Any, _Node] | None = None
     is_opaque: bool = False
     has_secret: bool = False
+    # The digests of the excluded fields inside it. They are never stored.
+    excluded: tuple[str, ...] = ()
 
 
 _NOTHING: Final = _Node(None, _ABSENT)
@@ -161,7 +170,7 @@ class Tracker:
             for key in old.members | new.members:
                 before = old.members.get(key, _NOTHING)
                 yield from self._compare(before, new.members.get(key, _NOTHING), [*path, key])
-        elif old.digest != new.digest or (new.is_opaque and not in_place):
+        elif (old.digest, old.excluded) != (new.digest, new.excluded) or (new.is_opaque and not in_place):
             yield old, new, path
 
     def _find(self, path: list[Any]) -> _Node:
@@ -177,8 +186,12 @@ class Tracker:
 
     def _apply(self, step: str, change: Change) -> None:
         if "snapshot" in change:
-            snapshot = _encoding.decode_json(change["snapshot"].encode())
-            change["value"] = _snapshots.restore(snapshot, standard_types.form_of)
+            change["value"] = former_results.decode(change["snapshot"].encode(), standard_types.form_of)
+        if _loses_field(change):
+            model = self._find(change["path"][:-1]).value
+            if record := record_class(type(model)):
+                record.lose(model, change["path"][-1:])
+            return
         if "value" not in change:
             problem = f"the step {step} put an object into deps that can't be stored"
             cannot_replay(problem, hint=_HINT, loses_state=change["is_data"])
@@ -205,12 +218,21 @@ class Tracker:
 def warn_of_unstored(step: str, changes: list[Change]) -> None:
     """Report the changes that a replay of this step would lose."""
     for change in changes:
-        if "is_data" in change and "snapshot" not in change:
+        if _loses_field(change):
+            warn_early(
+                f"the step {step} changed an excluded field in deps, which a replay can't read",
+                hint="make it an ordinary field, or load it in the tool that needs it",
+            )
+        elif "is_data" in change and "snapshot" not in change:
             outcome = "fails the job" if change["is_data"] else "goes on without it"
             warn_early(
                 f"the step {step} put an object into deps that can't be stored, so a replay {outcome}",
                 hint=_HINT,
             )
+
+
+def _loses_field(change: Change) -> bool:
+    return change["after"] == _EXCLUDED and change.keys().isdisjoint(("value", "is_data"))
 
 
 class _Scan:
@@ -238,17 +260,31 @@ class _Scan:
         # Copy first, because a sync tool may be changing the container on its thread.
         pairs = list(contents.items()) if isinstance(contents, dict) else list(enumerate(list(contents)))
         members = {key: self.visit(item, (*ancestors, id(value))) for key, item in pairs}
+        for name in _excluded_fields(kind) & members.keys():
+            node = members[name]
+            members[name] = dataclasses.replace(
+                node, digest=_EXCLUDED, members=None, excluded=(node.digest, *node.excluded)
+            )
+        excluded = tuple(digest for node in members.values() for digest in node.excluded)
         names = getattr(kind, "_fields", members) if issubclass(kind, tuple) else members
         has_secret = any(
             _is_secret(node, [name]) for name, node in zip(names, members.values(), strict=False)
         )
         if issubclass(kind, set | frozenset):
-            return _Node(
-                value, _digest(sorted(node.digest for node in members.values())), has_secret=has_secret
-            )
+            digest = _digest(sorted(node.digest for node in members.values()))
+            return _Node(value, digest, has_secret=has_secret, excluded=tuple(sorted(excluded)))
         digest = _digest([(key, node.digest) for key, node in members.items()])
         has_paths = isinstance(contents, dict | tuple) and all(type(key) in (str, int) for key in members)
-        return _Node(value, digest, members if has_paths else None, has_secret=has_secret)
+        return _Node(value, digest, members if has_paths else None, has_secret=has_secret, excluded=excluded)
+
+
+def _excluded_fields(kind: type) -> set[str]:
+    if not hasattr(kind, "__pydantic_fields__") or not has_safe_defaults():
+        return set()
+    record = record_class(kind)
+    return (
+        set() if record is None else vars(kind).get("__pydantic_fields__", {}).keys() - record.fields.keys()
+    )
 
 
 def _is_same_object(old: _Node, new: _Node) -> bool:
@@ -266,12 +302,18 @@ def _change(old: _Node, new: _Node, path: list[Any]) -> Change:
     if _is_secret(old, path) or _is_secret(new, path):
         return Change(path=[], before=_WITHHELD, after=_WITHHELD, in_place=False)
     change = Change(path=path, before=old.digest, after=new.digest, in_place=_is_same_object(old, new))
+    if new.digest == _EXCLUDED and new.value is not None:
+        if new.is_opaque and not issubclass(type(new.value), Collection):
+            change["is_data"] = False
+        return change
     copy = exact_copy(new.value)
     if copy is UNSTORABLE:
         change["is_data"] = issubclass(type(new.value), Collection)
-        if exact_copy(new.value, standard_types.form_of) is not UNSTORABLE:
-            snapshot = _snapshots.take(new.value, set(), standard_types.form_of)
-            change["snapshot"] = _encoding.encode_json(snapshot).decode()
+        if not has_safe_defaults():
+            with contextlib.suppress(*STORING_ERRORS):
+                _, text = former_results.exact_copy(new.value, standard_types.form_of)
+                if len(text) <= ROOM_BYTES:
+                    change["snapshot"] = text.decode()
     else:
         change["value"] = copy
     return change
@@ -295,8 +337,8 @@ def _attributes(value: Any) -> dict[str, Any] | None:
         return {name: item for name, item in vars(value).copy().items() if name in kind.model_fields}
     if dataclasses.is_dataclass(kind) or kind is SimpleNamespace or _is_own_class(kind):
         slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
-        filled = {it: getattr(value, it) for it in slots if not it.startswith("__") and hasattr(value, it)}
-        return filled | getattr(value, "__dict__", {})
+        items = {it: _hidden.read(value, it, _NOTHING) for it in slots if not it.startswith("__")}
+        return {name: it for name, it in items.items() if it is not _NOTHING} | getattr(value, "__dict__", {})
     return None
 
 

@@ -1,6 +1,6 @@
-"""The standard types that a replay restores in `deps`, beyond those of every snapshot.
+"""The standard types that `deps` can have beyond those of every snapshot.
 
-In the result of a step they become plain JSON, and programs rely on that.
+Only jobs that began before state machine version 18 store these forms.
 """
 
 from __future__ import annotations

@@ -332,10 +332,11 @@ class _Run:
         except _UnstorableError:
             problem = "its output can't be stored, so its output function and validators run in every attempt"
             cannot_replay(problem, hint="return plain data or a top-level data class")
-        if call.has_run:
+            return call.deliver("returned", call.value)
+        if call.has_run and not has_safe_defaults():
             return call.deliver("returned", call.value)
         outcome, value, *rest = await results.resolve(stored)
-        if rest:
+        if rest and not call.has_run:
             self._ledger.replay(ctx, "output", rest[0])
         return call.deliver(outcome, value)
 

@@ -15,8 +15,11 @@ from numbers import Number
 from typing import Any, Final
 
 from snakepit._own_code import is_own
+from snakepit._running import has_safe_defaults
+from snakepit._tools import _exact
 from snakepit._values import _snapshots
 from snakepit._values._known_secrets import HIDDEN, hide
+from snakepit._values._misfit import MisfitError
 from snakepit._values._redaction import redact_strictly, redact_value
 from snakepit._values._scrubbing import scrub
 from snakepit.errors import SnakepitError
@@ -132,9 +135,20 @@ def _scrub_item(item: Any) -> Any:
     if isinstance(item, str) and not isinstance(item, Enum):
         return scrub(str(item))
     try:
-        return _snapshots.restore(redact_value(_snapshots.take(item, set())))
+        return _redacted_copy(item)
     except Exception:
         return HIDDEN
+
+
+def _redacted_copy(item: Any) -> Any:
+    if not has_safe_defaults():
+        return _snapshots.restore(redact_value(_snapshots.take(item, set())))
+    try:
+        form, description = _exact.take(item)
+    except MisfitError:
+        # It can't be stored, but may get a stand-in.
+        return item
+    return _exact.restore(redact_value(form), redact_value(description))
 
 
 def _is_prose(item: object) -> bool:

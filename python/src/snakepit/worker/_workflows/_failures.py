@@ -1,6 +1,7 @@
 """Stores exceptions as JSON, and rebuilds them without pickle or their own constructors.
 
-Workers of the previous release read the same form, so it can only gain keys that they may ignore.
+Workers of the previous release read the same form, so it can only gain keys that they may ignore, except in
+jobs that nodes keep from those workers.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ from types import BuiltinFunctionType, MemberDescriptorType, SimpleNamespace
 from typing import Any, Final, NamedTuple, cast
 
 from snakepit._own_code import is_own
+from snakepit._running import has_safe_defaults
+from snakepit._tools import _exact
 from snakepit._values import _encoding, _snapshots
 from snakepit._values._known_secrets import HIDDEN
 from snakepit._values._redaction import redact_value
@@ -334,13 +337,32 @@ def _encode(value: Any, depth: int) -> Stored | None:
             items = list(value.items() if isinstance(value, dict) else value)[:_MEMBERS_MAX]
             encoded = {"container": type(value).__name__, "items": [_encode(it, depth) for it in items]}
         else:
-            text = _encoding.encode_json(_snapshots.take(value, set()), hook=_encoding.mark_array)
-            if len(text) > _VALUE_BYTES_MAX:
+            encoded = _encode_data(value)
+            if len(encoded["snapshot"].encode()) > _VALUE_BYTES_MAX:
                 return None
-            encoded = {"snapshot": text.decode()}
         _decode(encoded)
         return encoded
     return None
+
+
+def _encode_data(value: Any) -> Stored:
+    """Like a step's result: the JSON as `snapshot`, and its description as `types`."""
+
+    def text(part: Any) -> str:
+        return _encoding.encode_json(part, hook=_encoding.mark_array).decode()
+
+    if not has_safe_defaults():
+        return {"snapshot": text(_snapshots.take(value, set()))}
+    form, description = _exact.take(value)
+    return {"snapshot": text(form), "types": text(description)}
+
+
+def _decode_data(stored: Stored) -> Any:
+    form = _encoding.decode_json(stored["snapshot"].encode())
+    if "types" not in stored:
+        # The exceptions of jobs that began before state machine version 18.
+        return _snapshots.restore(form)
+    return _exact.restore(form, _encoding.decode_json(stored["types"].encode()))
 
 
 def _encode_stand_in(name: str, value: Any, encoded: Stored | None, depth: int) -> Stored | None:
@@ -361,7 +383,7 @@ def _decode(stored: Stored) -> Any:
         number, outcome, has_failed = stored["attempt"]
         return importlib.import_module("tenacity").Future.construct(number, _decode(outcome), has_failed)
     if "snapshot" in stored:
-        value = _snapshots.restore(_encoding.decode_json(stored["snapshot"].encode()))
+        value = _decode_data(stored)
         is_headers = "headers" in stored and isinstance(value, dict)
         return pkgutil.resolve_name(stored["headers"])(value) if is_headers else value
     return _decode_http(stored) if "package" in stored else stored["value"]

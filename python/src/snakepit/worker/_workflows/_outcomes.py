@@ -68,7 +68,8 @@ def _hide_secrets(part: Any, keys: set[str], *, is_own: bool = False) -> Any:
     if not isinstance(part, dict):
         return part
     if is_own and isinstance(part.get("snapshot"), str):
-        return part | {"snapshot": _without(keys, hide_certain(part["snapshot"]))}
+        texts = part.keys() & {"snapshot", "types"}
+        return part | {name: _without(keys, hide_certain(part[name])) for name in texts}
     if not (isinstance(part.get("class"), str) and isinstance(part.get("attributes"), dict)):
         return {
             _hide_secrets(name, keys): _hide_secrets(it, keys, is_own=is_own) for name, it in part.items()

@@ -115,7 +115,8 @@ nav:
           - Failure handling: docs/reference/failures.md
           - Backup reference: docs/reference/backups.md
       - Formats:
-          - Values and types: docs/reference/values.md
+          - Python values: docs/reference/values.md
+          - Wire format and variable types: docs/reference/encoding.md
           - Worker protocol: docs/reference/worker-protocol.md
           - Event log format: docs/reference/evidence-format.md
       - Monitoring and performance:

@@ -206,13 +206,16 @@ def test_a_generator_can_return_none() -> None:
             client.submit(alike)
 
 
-def test_only_typed_calls_keep_fields_unset() -> None:
+@pytest.mark.parametrize("value", [Yes(msg="a"), Reply(body=Yes(msg="a"))])
+def test_a_call_by_name_does_not_drop_the_fields_of_a_subclass(value: Any) -> None:
     seen: list[Any] = []
-    echo = _echo(Patch, Any, seen)
-    with testing.connect([echo]) as client:
-        client.call(echo, x=Patch(a=None))
-        client.call("echo", x=Patch(a=None))
-    assert [one.model_fields_set for one in seen] == [{"a"}, {"a", "id", "tags"}]
+    echo = _echo(Ok if isinstance(value, Ok) else Reply, Any, seen)
+    with (
+        testing.connect([echo]) as client,
+        pytest.raises(errors.SnakepitError, match="would lose its field kind"),
+    ):
+        client.call("echo", x=value)
+    assert not seen
 
 
 @needs_nodes

@@ -29,6 +29,7 @@ MODULES = {
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",
     "shop": "read-only commands and console pages with ten times the orders, and a large shop's faults",
     "uploads": "the server CPU time for uploads of 1 and 10 MB, beside a form in FastAPI",
+    "values": "the CPU time for models, tables and steps in Python, beside the previous release",
     "waiting": "idle CPU, writes and wakes beside many jobs that wait for a variable",
     "web": "calls over HTTP and MCP, and the pages of the console",
     "workflows": "the time of a workflow with ten times the steps or children",

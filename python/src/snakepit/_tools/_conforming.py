@@ -1,4 +1,4 @@
-"""Converts only those parts of a Python value that don't have their annotated types, such as a dict for a class."""
+"""Converts only the parts of a Python value that lack their annotated types, such as a dict for a class."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def conform(parsed: Type, value: Any) -> Any:
         if len(choices) == 1 and fits(parsed, conformed := _conform_parts(choices[0], value)):
             return conformed
     converted = _reader(parsed)(_encoding.as_received(value, _encoding.mark_array))
-    details = _details.describe(value)
+    details = _details.describe_result(value, parsed)
     return _details.apply(converted, details, is_argument=False) if details else converted
 
 

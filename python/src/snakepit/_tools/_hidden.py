@@ -75,7 +75,7 @@ def read(value: Any, name: str, default: Any) -> Any:
 
 
 def has_own_descriptor(kind: type, name: str) -> bool:
-    """Whether a class manages an attribute itself, as with a `cached_property` or a relationship of an ORM."""
+    """Whether a class manages an attribute itself, such as a `cached_property` or an ORM's relationship."""
     member = inspect.getattr_static(kind, name, None)
     return hasattr(type(member), "__get__") and not isinstance(member, _Guard | MemberDescriptorType)
 

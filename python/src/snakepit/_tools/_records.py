@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
+import operator
 import re
 import sys
 import zlib
@@ -18,7 +19,7 @@ from typing import Any, Final
 
 from snakepit._tools import _hidden, _validators
 from snakepit._tools._types import NO_DEFAULT, Type, parse
-from snakepit._values._snapshots import is_from_sdk
+from snakepit._values._models import is_from_sdk
 
 _MISSING: Final = object()
 _HOOKS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
@@ -47,6 +48,7 @@ class RecordClass:
         stored = [it for it in parsed.fields if it.attribute and (it.is_sent or parsed.is_pydantic)]
         self.fields = {it.attribute: it for it in stored if it.is_sent or self.is_from_sdk}
         self._excluded = [it.attribute for it in stored if it.attribute not in self.fields]
+        self._names = {*self.fields, *self._excluded}
         self._private = getattr(self.kind, "__private_attributes__", {})
         self._declared_hidden = {*self._excluded, *self._private}
         self._hooks = [getattr(self.kind, name) for name in _HOOKS if hasattr(self.kind, name)]
@@ -76,11 +78,6 @@ class RecordClass:
         lacking = ((base.kind, self.fields.keys() - base.fields.keys()) for base in bases if base.fields)
         return {kind: min(names) for kind, names in lacking if names}
 
-    @cached_property
-    def classes(self) -> frozenset[Any]:
-        """The classes that its annotations name, at any depth."""
-        return frozenset(it.origin for it in self.parsed.within() if isinstance(it.origin, type))
-
     def split(self, value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         """The visible and the hidden attributes of an instance. The caller must not change the two maps."""
         attributes = getattr(value, "__dict__", {})
@@ -98,12 +95,22 @@ class RecordClass:
             attributes = attributes | _read_all(value, (it for it in self._slots if it not in visible))
         return visible, {name: item for name, item in attributes.items() if name not in visible}
 
+    def columns(self, values: list[Any]) -> dict[str, list[Any]] | None:
+        """The fields of several instances. None unless they are models that consist of nothing else."""
+        is_simple = self.is_model and self.parsed.root is None and not self.parsed.is_open
+        if not is_simple or self._declared_hidden or self.added_fields:
+            return None
+        maps = list(map(vars, values))
+        if set(map(len, maps)) != {len(self.fields)} or set().union(*maps) != self.fields.keys():
+            return None
+        return {name: list(map(operator.itemgetter(name), maps)) for name in self.fields}
+
     def unset(self, value: Any) -> list[str]:
         """The fields of a model that were never given or assigned."""
         if not self.is_model:
             return []
         given = value.__pydantic_fields_set__
-        return [name for name in (*self.fields, *self._excluded) if name not in given]
+        return sorted(self._names - given)
 
     def lost(self, visible: dict[str, Any], hidden: dict[str, Any]) -> list[str]:
         """The hidden attributes that an instance which is rebuilt from the visible ones wouldn't have."""
@@ -122,7 +129,7 @@ class RecordClass:
         return sorted(filter(is_lost, hidden))
 
     def build(self, visible: dict[str, Any], *, constructs: bool) -> Any:
-        """An instance with exactly these fields. If it `constructs`, its class supplies the other attributes."""
+        """An instance with exactly these fields. With `constructs`, its class adds the other attributes."""
         is_plain = self.is_model or hasattr(self.kind, "__dataclass_fields__")
         instance = self._construct(visible) if constructs or not is_plain else None
         if instance is None:

@@ -12,14 +12,14 @@ import logging
 from collections import abc
 from typing import Any, Final
 
-from snakepit._tools import _readers, _scalars, _validators
+from snakepit._tools import _descriptions, _details, _readers, _scalars, _validators
 from snakepit._tools._annotations import annotations_of
 from snakepit._tools._arrays import has_tables
 from snakepit._tools._callables import is_stream
 from snakepit._tools._conversion import Reader, checked, reason, unchanged
 from snakepit._tools._sameness import struct_form
 from snakepit._tools._types import ANY, COMPUTED, NO_DEFAULT, Signature, Type, union_of
-from snakepit._values import _arrays, _encoding, _forms, _models, _table_types
+from snakepit._values import _arrays, _detail_texts, _encoding, _forms, _models
 from snakepit._values._misfit import MisfitError, name_of
 from snakepit.errors import Invalid
 
@@ -67,7 +67,8 @@ class Results:
         else:
             # A call can read a single value as a stream. For a generator, such an annotation says nothing.
             self.item = self.result = ANY if self.is_stream else whole
-        self.has_tables = has_tables(self.item) or has_tables(self.result)
+        self.has_dtypes = _descriptions.are_wanted(self.item) or _descriptions.are_wanted(self.result)
+        self.has_details = _details.may_have(self.item) or _details.may_have(self.result)
         self._writer = _Writer()
         may_warn = any(
             one.kind in _WITH_FIELDS for t in (self.item, self.result) for one in t.within(skipping="model")
@@ -82,8 +83,8 @@ class Results:
 
     @property
     def is_idle(self) -> bool:
-        """Whether `apply` has nothing to do."""
-        return not self.typed and self._samples_left <= 0
+        """Whether `apply` has nothing to do, and values need no description."""
+        return not (self.typed or self.has_dtypes or self.has_details) and self._samples_left <= 0
 
     @property
     def sends_text_as_is(self) -> bool:
@@ -110,6 +111,11 @@ class Results:
             f"the tool {self._name} did run, but {problem}",
             hint="return what the annotation of the tool says, or correct the annotation",
         )
+
+    def details(self, value: Any, *, item: bool = False) -> str:
+        """What the JSON of a value lacks, as metadata; empty if it lacks nothing."""
+        parsed = self.item if item or self.hides_returned else self.result
+        return _detail_texts.to_text(_details.describe_result(value, parsed))
 
     def _warn(self, parsed: Type, value: Any) -> None:
         exposed = ""
@@ -247,6 +253,11 @@ class _Writer:
         items = parts.values() if isinstance(parts, dict) else parts
         if last.kind == "any" or (last.kind == "class" and {last.origin}.issuperset(map(type, items))):
             return parts
+        if last.kind == "model" and isinstance(parts, list) and {last.origin}.issuperset(map(type, parts)):
+            # Only the slow way below names the item that can't be written.
+            with contextlib.suppress(Exception):
+                if (forms := _models.json_forms(last.origin, parts, _forms.form)) is not None:
+                    return forms
         if isinstance(parts, dict):
             return {key: self._item(last, str(key), item, exact) for key, item in parts.items()}
         return [self._item(last, n, item, exact) for n, item in enumerate(parts)]
@@ -258,7 +269,7 @@ class _Writer:
                 validate = _validators.by_name(kind.__pydantic_validator__.validate_python)
                 value = validate(value, from_attributes=True)
             if "arbitrary" in _models.traits(kind) and has_tables(parsed):
-                return _table_types.model_form(kind, value)
+                return _descriptions.model_form(kind, value)
             return _models.json_form(kind, value, _forms.form)
         except Exception as error:
             raise MisfitError(f"is not a valid {kind.__name__}: {reason(error)}") from error
@@ -285,7 +296,10 @@ class _Writer:
             parsed.kind == "struct" and parsed.origin.__struct_config__.array_like
         )
         parts = list(written.values()) if is_list else written
-        return checked(parsed, struct_form)(parts) if parsed.kind == "struct" else parts
+        if parsed.kind != "struct":
+            return parts
+        form = checked(parsed, struct_form)(parts)
+        return _descriptions.with_originals(form, parts) if _descriptions.are_wanted(parsed) else form
 
     def _leaf(self, parsed: Type) -> Reader:
         """Converts a value as if it had been sent to a parameter with this type."""

@@ -19,10 +19,11 @@ from snakepit._values._misfit import MisfitError
 
 def is_sent_as(converted: Any, value: Any) -> bool:
     """Whether an object has this JSON value, in a pool with or without typed results."""
-    with contextlib.suppress(ValueError):
+    # Arrays and tables raise various errors when they are compared.
+    with contextlib.suppress(Exception):
         if any(form == value for form in _typed_form(converted)):
             return True
-    with contextlib.suppress(ValueError):
+    with contextlib.suppress(Exception):
         return bool(_encoding.decode_json(_encoding.encode_json(converted)) == value)
     return False
 
@@ -86,7 +87,11 @@ def _compare(sent: Any, converted: Any, *, any_order: bool = False) -> None:
         if any_order and sorted(map(repr, sent)) == sorted(map(repr, converted)):
             return None
         parts = list(zip(range(len(sent)), sent, converted, strict=True))
-    elif is_model(type(converted)) or dataclasses.is_dataclass(converted):
+    elif (
+        is_model(type(converted))
+        or dataclasses.is_dataclass(converted)
+        or hasattr(converted, "__struct_fields__")
+    ):
         return _compare(sent, _forms.form(converted))
     # pydantic does not convert defaults, so the sender can have 0 for a Decimal.
     elif (

@@ -9,17 +9,20 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import json
 from collections import deque
 from collections.abc import Iterator, Mapping, Set, ValuesView
-from datetime import date
+from datetime import date, datetime
+from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
 from google.protobuf.any_pb2 import Any as WireAny
 
-from snakepit._tools import _ambiguity, _readers
+from snakepit._tools import _ambiguity, _descriptions, _readers
 from snakepit._tools._conversion import Reader, unchanged
+from snakepit._tools._records import is_same, record_class
 from snakepit._tools._types import Signature, Type, is_model, parse
 from snakepit._values import _argument_types, _forms, _tool_values
 from snakepit._values._misfit import MisfitError, name_of
@@ -32,6 +35,7 @@ KEY: Final = f"{_argument_types.PREFIX}*"
 _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 # Equal values of these types have equal JSON.
 _LEAVES: Final = _SCALARS | {date, UUID}
+_FLAT: Final = _LEAVES | {datetime, Decimal}
 _REFUSED: Final = object()
 
 
@@ -43,7 +47,7 @@ class Parameters:
         self._strict: dict[str, Reader] = {}
 
     @functools.cached_property
-    def _types(self) -> dict[str, Type]:
+    def types(self) -> dict[str, Type]:
         """The parameters that have other types than those of JSON."""
         types = {name: self._signature.fields[name].type for name in self._signature.parameters}
         return {name: parsed for name, parsed in types.items() if not all(map(_is_json, parsed.within()))}
@@ -55,12 +59,22 @@ class Parameters:
 
     def _read_strictly(self, name: str, value: Any) -> Any:
         if name not in self._strict:
-            self._strict[name] = _readers.strict_reader(self._types[name], limits=True, typed=self._typed)
+            self._strict[name] = _readers.strict_reader(self.types[name], limits=True, typed=self._typed)
         return self._strict[name](value)
+
+    def _read_sent(self, name: str, value: Any, sent: WireAny) -> Any:
+        decode = functools.partial(_tool_values.decode, sent)
+        try:
+            return self._read_strictly(name, decode())
+        except MisfitError:
+            # Some classes accept only exact tables and arrays. Trying those first would change the notes.
+            if not (text := _descriptions.of_argument(value, decode, self.types[name])):
+                raise
+        return self._read_strictly(name, _descriptions.create(self.types[name], decode(), text))
 
     def may_need_note(self, name: str, value: Any) -> bool:
         """Whether a call by name could lose something of an argument."""
-        return type(value) not in _SCALARS and name in self._types and not _argument_types.describe(value)
+        return type(value) not in _SCALARS and name in self.types and not _argument_types.describe(value)
 
     def note(self, name: str, value: Any, encoded: Encoded) -> dict[str, Any]:
         """What the worker must know about an argument. Raises MisfitError if it cannot arrive as it is."""
@@ -72,32 +86,31 @@ class Parameters:
         with contextlib.suppress(MisfitError):
             arrived = self._basic.get(name, unchanged)(_tool_values.decode(sent))
         if _differ(value, arrived):
-            by_name, arrived = arrived, self._read_strictly(name, _tool_values.decode(sent))
-            _refuse_other_classes(self._types[name], value, arrived)
+            by_name, arrived = arrived, self._read_sent(name, value, sent)
+            _refuse_other_classes(self.types[name], value, arrived)
             if _differ(by_name, arrived):
                 note["strict"] = True
         # Unset fields are sent too, because a default can be random, or changed in place.
-        for path, given, got in _pairs(value, arrived, scalars=False):
-            if is_model(type(given)) and is_model(type(got)):
-                for field in sorted(got.__pydantic_fields_set__ - given.__pydantic_fields_set__):
-                    note.setdefault("unset", {}).setdefault(field, []).append(path)
+        for path, given, got in _model_pairs(value, arrived, "", []):
+            for field in got.__pydantic_fields_set__ - given.__pydantic_fields_set__:
+                note.setdefault("unset", {}).setdefault(field, []).append(path)
         return note
 
-    def readers(self, notes: str, lenient: Mapping[str, Reader]) -> dict[str, Reader]:
-        """The worker's readers of the arguments that have notes."""
+    def readers(self, notes: str, lenient: Mapping[str, Reader], *, unsets: bool) -> dict[str, Reader]:
+        """The worker's readers of the arguments that have notes. Without `unsets`, `_details` does that part."""
         return {
-            name: functools.partial(self._read, name, note, lenient.get(name, unchanged))
+            name: functools.partial(self._read, name, note, lenient.get(name, unchanged), unsets=unsets)
             for name, note in json.loads(notes).items()
-            if name in self._types
+            if name in self.types
         }
 
-    def _read(self, name: str, note: dict[str, Any], lenient: Reader, value: Any) -> Any:
+    def _read(self, name: str, note: dict[str, Any], lenient: Reader, value: Any, *, unsets: bool) -> Any:
         value = self._read_strictly(name, value) if note.get("strict") else lenient(value)
-        pairs = _pairs(value, value, scalars=False) if "unset" in note else ()
-        models = {path: part for path, part, _ in pairs if is_model(type(part))}
-        for field, paths in note.get("unset", {}).items():
-            for path in models.keys() & paths:
-                models[path].model_fields_set.discard(field)
+        if unsets and "unset" in note:
+            models = {path: model for path, model, _ in _model_pairs(value, value, "", [])}
+            for field, paths in note["unset"].items():
+                for path in models.keys() & paths:
+                    models[path].model_fields_set.discard(field)
         return value
 
 
@@ -108,7 +121,7 @@ def _is_json(parsed: Type) -> bool:
 
 
 def _refuse_other_classes(parsed: Type, value: Any, arrived: Any) -> None:
-    changed = [(given, got) for _, given, got in _pairs(value, arrived) if _class(given) is not _class(got)]
+    changed = [(given, got) for given, got in _pairs(value, arrived) if _class(given) is not _class(got)]
     if changed:
         _ambiguity.refuse(parsed)
     for given, got in changed:
@@ -129,6 +142,8 @@ def _differ(value: Any, other: Any) -> bool:
     if type(value) is type(other):
         if type(value) in _LEAVES and value == other:
             return False
+        if _are_same_models(*((value, other) if type(value) is list else ([value], [other]))):
+            return False
         if type(value) is list:
             return len(value) != len(other) or any(map(_differ, value, other))
     elif _class(value) is not _class(other):
@@ -143,6 +158,14 @@ def _differ(value: Any, other: Any) -> bool:
     )
 
 
+def _are_same_models(values: list[Any], others: list[Any]) -> bool:
+    """Inside a model, both readers leave the classes to pydantic, so `==` is exact enough."""
+    kinds: set[Any] = set(map(type, values + others))
+    if len(kinds) != 1 or not is_model(kind := kinds.pop()) or kind.model_config.get("extra") == "allow":
+        return False
+    return is_same(list(map(vars, values)), list(map(vars, others)))
+
+
 def _is_same_leaf(value: Any, other: Any) -> bool:
     if type(value) in _SCALARS and value == other:
         return True
@@ -152,18 +175,43 @@ def _is_same_leaf(value: Any, other: Any) -> bool:
     return True
 
 
-def _pairs(value: Any, other: Any, path: str = "", *, scalars: bool = True) -> Iterator[tuple[str, Any, Any]]:
-    """The places that both values have, and what each has there."""
-    yield path, value, other
-    parts = {key: part for key, part in _parts(value).items() if scalars or not _is_flat(part)}
+def _pairs(value: Any, other: Any) -> Iterator[tuple[Any, Any]]:
+    """What two values have at each of their common places."""
+    yield value, other
+    parts = _parts(value)
     others = _parts(other) if parts else {}
     for key, part in parts.items():
         if key in others:
-            yield from _pairs(part, others[key], f"{path}/{key}", scalars=scalars)
+            yield from _pairs(part, others[key])
+
+
+def _model_pairs(value: Any, other: Any, path: str, found: list[Any]) -> list[tuple[str, Any, Any]]:
+    """Add the places where both values have models to `found`, each with its path."""
+    if is_model(type(value)) and is_model(type(other)):
+        found.append((path, value, other))
+    elif type(value) is type(other) is list and len(value) == len(other) and _are_flat_models(value, other):
+        found += zip([f"{path}/{n}" for n in range(len(value))], value, other, strict=True)
+        return found
+    parts = {key: part for key, part in _parts(value).items() if not _is_flat(part)}
+    others = _parts(other) if parts else {}
+    for key, part in parts.items():
+        if key in others:
+            _model_pairs(part, others[key], f"{path}/{key}", found)
+    return found
+
+
+def _are_flat_models(values: list[Any], others: list[Any]) -> bool:
+    """Whether two lists have only models of one class, and the first has no other models inside these."""
+    kinds = set(map(type, values + others))
+    record = record_class(kinds.pop()) if len(kinds) == 1 else None
+    if record is None or (columns := record.columns(values)) is None:
+        return False
+    nested = [column for column in columns.values() if not _FLAT.issuperset(map(type, column))]
+    return all(map(_is_flat, itertools.chain(*nested)))
 
 
 def _is_flat(value: Any) -> bool:
-    return type(value) in _LEAVES or (type(value) is list and _LEAVES.issuperset(map(type, value)))
+    return type(value) in _FLAT or (type(value) is list and _FLAT.issuperset(map(type, value)))
 
 
 def _parts(value: Any) -> dict[Any, Any]:

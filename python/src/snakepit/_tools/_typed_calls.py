@@ -11,7 +11,7 @@ from types import FunctionType, MethodType
 from typing import Any, Final, Generic, TypeVar
 
 from snakepit._running import has_safe_defaults
-from snakepit._tools import _ambiguity, _origins, _results, _typed_arguments
+from snakepit._tools import _ambiguity, _descriptions, _details, _origins, _results, _typed_arguments
 from snakepit._tools._callables import BOUND, is_decorated, is_stream, name_of
 from snakepit._tools._conversion import Reader
 from snakepit._tools._direct_calls import unguarded
@@ -21,6 +21,7 @@ from snakepit._tools._sameness import is_sent_as
 from snakepit._tools._tool import metadata_of, session_parameter
 from snakepit._tools._types import Signature, Type
 from snakepit._values import _tool_values
+from snakepit._values._detail_texts import Detailed
 from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid, WrongResult
 
@@ -46,6 +47,8 @@ class NotedArguments(dict[str, Any]):
 
     metadata: dict[str, str]
     encoded: dict[str, _typed_arguments.Encoded]
+    # The annotations of the parameters that have other types than those of JSON.
+    types: dict[str, Type]
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +144,7 @@ def convert_returned(function: Callable[..., Any], value: Any, *, of_job: bool =
         return _convert(_name(function), functools.partial(_read_result_of_job, function), value)
     result = _results.awaited(Signature(function).result).plain
     if result.origin not in _results.STREAMS or len(result.args) < 3:
-        return value
+        return value.value if type(value) is Detailed else value
     return _convert(_name(function), functools.partial(_read_as, result.args[2]), value)
 
 
@@ -208,7 +211,7 @@ def _with_notes(tool: str, shape: _Shape, arguments: dict[str, Any]) -> NotedArg
             hint = f"change the argument or its annotation, {_BY_NAME}"
             raise Invalid(f"{tool} was not called: {reason}", hint=hint) from None
     noted = NotedArguments(arguments)
-    noted.encoded = encoded
+    noted.encoded, noted.types = encoded, shape.parameters.types
     noted.metadata = {}
     if notes:
         # Equal submits need the same text, in whatever order their arguments are given.
@@ -248,7 +251,7 @@ def _result_reader(signature: Signature, stream: bool) -> Reader:
 
 def _reader(parsed: Type) -> Reader:
     _ambiguity.refuse(parsed)
-    return strict_reader(parsed)
+    return _descriptions.reader(parsed, strict_reader(parsed))
 
 
 def _returned_reader(item: Type, returned: Type) -> Reader:
@@ -271,8 +274,9 @@ def _returned_reader(item: Type, returned: Type) -> Reader:
 
 
 def _convert(name: str, reader: Reader, value: Any) -> Any:
+    value, details = value if type(value) is Detailed else (value, None)
     try:
-        return reader(value)
+        return _details.apply(reader(value), details, is_argument=False) if details else reader(value)
     except MisfitError as error:
         raise WrongResult(
             f"the tool {name} did run, but {error.as_invalid('its result')}", value=value

@@ -71,7 +71,7 @@ class Field:
     is_sent: bool = True
     # Its `Field` of pydantic, if that has the default.
     info: Any = None
-    # For the schema of a class: `declared` with the limits of such a default. Only pydantic checks them.
+    # For a field of a class: `type` with the limits of such a default.
     described: Type | None = None
 
     @property
@@ -190,8 +190,8 @@ class Type:
         for name, default, details in _list_fields(self, hints):
             attribute = details.get("attribute", name)
             declared = details.pop("hint", None) or hints.get(attribute, Any)
-            field = self._parser.field(name, declared, default)
             own, whole = self._parser.parse(declared), filled.get(attribute, declared)
+            field = self._parser.field(name, whole, default)
             details |= {"described": field.declared, "declared": own}
             details["type"] = self._parser.parse(whole) if whole != declared else own
             if name in infos:
@@ -242,6 +242,16 @@ class Type:
     def kinds(self) -> frozenset[Kind]:
         """The kinds of all types within it."""
         return frozenset(one.kind for one in self.within())
+
+    @cached_property
+    def classes(self) -> frozenset[Any]:
+        """The classes that it names, at any depth."""
+        return frozenset(one.origin for one in self.within() if isinstance(one.origin, type))
+
+    @cached_property
+    def field_names(self) -> frozenset[str]:
+        """The names of the fields of all these classes."""
+        return frozenset(field.attribute for one in self.within() for field in one.fields)
 
 
 class Parser:

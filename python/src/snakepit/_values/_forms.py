@@ -11,19 +11,28 @@ import dataclasses
 import functools
 import os
 from collections.abc import Mapping, Sequence, Set, ValuesView
-from datetime import timedelta
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final
 from uuid import UUID
 
+from snakepit._running import has_safe_defaults
 from snakepit._values import _library_forms
 from snakepit._values._misfit import MisfitError, name_of
+from snakepit._values._models import is_from_sdk
 
-__all__ = ["MisfitError", "form", "has_form", "name_of"]
+__all__ = ["TEXT_FORMS", "MisfitError", "form", "has_form", "name_of"]
 
 _TEXTS: Final = (Decimal, UUID, IPv4Address, IPv6Address)
+# Models and tables have many of these, and the checks for abstract classes are slow.
+TEXT_FORMS: Final[dict[type, Any]] = {
+    datetime: datetime.isoformat,
+    date: date.isoformat,
+    Decimal: str,
+    UUID: str,
+}
 _OTHERS: Final = (Enum, os.PathLike, timedelta, set, frozenset, Mapping, Sequence, Set, ValuesView)
 
 
@@ -32,9 +41,11 @@ def form(value: Any) -> Any:
 
     Raises MisfitError if this is not possible.
     """
+    kind: Any = type(value)
+    if (write := TEXT_FORMS.get(kind)) is not None:
+        return write(value)
     if isinstance(value, Enum):
         return value.value
-    kind: Any = type(value)
     if _is_plain_model(kind):
         return _library_forms.form(value)
     if isinstance(value, _TEXTS):
@@ -50,8 +61,15 @@ def form(value: Any) -> Any:
     if isinstance(value, (Sequence, Set, ValuesView)):
         return list(value)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        names = (field.name for field in dataclasses.fields(value))
+        return {name: getattr(value, name) for name in names if not _is_excluded(kind, name)}
     return _library_forms.form(value)
+
+
+def _is_excluded(kind: type, name: str) -> bool:
+    """Whether a data class of pydantic hides a field. Earlier jobs have step keys that include such fields."""
+    field = getattr(kind, "__pydantic_fields__", {}).get(name)
+    return field is not None and bool(field.exclude) and not is_from_sdk(kind) and has_safe_defaults()
 
 
 def has_form(kind: type) -> bool:

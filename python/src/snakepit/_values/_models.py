@@ -6,8 +6,9 @@ import dataclasses
 import functools
 import sys
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextvars import ContextVar
+from types import GenericAlias
 from typing import Any, Final, Literal, TypeVar
 
 T = TypeVar("T")
@@ -23,6 +24,7 @@ Trait = Literal["strict", "closed", "code", "binary", "arbitrary", "encoded", "o
 
 _SEQUENCES: Final = (list, tuple, set, frozenset, deque)
 _SCALARS: Final = frozenset((type(None), bool, int, float, str))
+_SDKS: Final = frozenset(("anthropic", "langchain_core", "openai", "pydantic_ai"))
 _JSON_SETTINGS: Final = ("ser_json_bytes", "ser_json_temporal", "serialize_by_alias")
 
 
@@ -95,6 +97,16 @@ def with_text(encode: Callable[[Any], T], value: Any) -> T:
         _as_text.reset(token)
 
 
+def python_forms(models: Sequence[Any]) -> list[Any] | None:
+    """A faster `python_form` for many instances of one class. None if the class needs more than a dump."""
+    kind = type(models[0])
+    is_usual = kind.model_dump.__module__ == "pydantic.main" and not is_api_model(kind)
+    if not is_usual or "encoded" in traits(kind) or isinstance(models[0], Collection):
+        return None
+    forms: list[Any] = list_adapter(kind).dump_python(list(models))
+    return forms
+
+
 def python_form(model: Any) -> Any:
     """The result of `model_dump`, or the fields that a provider's SDK would send."""
     kind = model.__class__
@@ -107,6 +119,12 @@ def python_form(model: Any) -> Any:
     return _with_leaves(kind, dumped, model, lambda leaf: leaf) if has_text else dumped
 
 
+def is_from_sdk(kind: type) -> bool:
+    """Whether a class belongs to the SDK of a model provider or an agent framework."""
+    return kind.__module__.partition(".")[0] in _SDKS
+
+
+@functools.lru_cache(maxsize=1024)
 def _is_from_provider(kind: type) -> bool:
     return kind.__module__.partition(".")[0] in ("openai", "anthropic")
 
@@ -162,6 +180,21 @@ def json_form(kind: Any, model: Any, fallback: Callable[[Any], Any]) -> Any:
     return dumped | dump(
         mode="json", fallback=fallback, exclude=binary | set(kind.__pydantic_decorators__.computed_fields)
     )
+
+
+def json_forms(kind: Any, models: list[Any], fallback: Callable[[Any], Any]) -> list[Any] | None:
+    """A faster `json_form` for many instances. None if they can have bytes, arrays or tables."""
+    if "binary" in traits(kind):
+        return None
+    dump = list_adapter(kind).dump_python
+    forms: list[Any] = dump(models, mode="json", by_alias=True, warnings=False, fallback=fallback)
+    return forms
+
+
+@functools.lru_cache(maxsize=1024)
+def list_adapter(kind: Any) -> Any:
+    """pydantic's `TypeAdapter` for a list of these models."""
+    return sys.modules["pydantic"].TypeAdapter(GenericAlias(list, kind))
 
 
 def _attributes(value: Any) -> dict[str, Any]:

@@ -21,9 +21,9 @@ from uuid import UUID
 
 from snakepit._values import _encoding
 from snakepit._values._misfit import MisfitError
+from snakepit._values._models import is_from_sdk as is_from_sdk  # noqa: PLC0414
 from snakepit.errors import Invalid
 
-_SDKS: Final = frozenset(("anthropic", "langchain_core", "openai", "pydantic_ai"))
 _CLASS: Final = "__snakepit_class__"
 # How to get the state of an object, and the object from its state.
 Form = tuple[Callable[[Any], Any], Callable[[Any], Any]]
@@ -37,11 +37,6 @@ _STANDARD: Final[dict[type, Form]] = {
     dict: (lambda items: [[*pair] for pair in items.items()], dict),
 }
 standard_form: Final[Forms] = _STANDARD.get
-
-
-def is_from_sdk(kind: type) -> bool:
-    """Whether a class belongs to the SDK of a model provider or an agent framework."""
-    return kind.__module__.partition(".")[0] in _SDKS
 
 
 def take(value: Any, classes: set[type], forms: Forms = standard_form) -> Any:

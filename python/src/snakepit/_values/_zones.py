@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import importlib
-from datetime import datetime, time
+from datetime import datetime, time, timezone
 from typing import Any, Final, TypeVar
 
 from snakepit._values._misfit import MisfitError
@@ -17,6 +17,8 @@ _PYTZ: Final = "pytz:"
 def name_of(moment: datetime | time) -> str:
     """The name of a time's zone; empty if it has only an offset, or no zone."""
     zone: Any = moment.tzinfo
+    if zone is None or type(zone) is timezone:
+        return ""
     if name := getattr(zone, "key", None):
         return str(name)
     if name := getattr(zone, "zone", None):

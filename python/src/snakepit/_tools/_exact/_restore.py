@@ -97,7 +97,7 @@ class _Restorer:
         constants = (
             type(value) for it in _type_at(place).choices if it.kind == "literal" for value in it.inner
         )
-        others = [it.origin for it in place[0].within() if isinstance(it.origin, type)]
+        others = sorted(place[0].classes, key=_classes.path_of)
         namesakes = [it for it in (*classes, *constants, *others) if it.__name__.partition("[")[0] == name]
         if namesakes or len(classes) == 1:
             return (namesakes or classes)[0]

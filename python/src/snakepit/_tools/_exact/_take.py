@@ -21,17 +21,18 @@ Taken = tuple[Any, Description | None]
 _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 
 
-def take(value: Any, parsed: Type = ANY) -> Taken:
+def take(value: Any, parsed: Type = ANY, *, is_strict: bool = False) -> Taken:
     """A value's JSON, which can still have bytes and arrays, and its description. Raises MisfitError.
 
-    `parsed` is its annotation, through which classes without a path can be found.
+    `parsed` is its annotation, through which classes without a path can be found. With `is_strict`, an
+    object whose class can't be restored is an error.
     """
-    return _Taker(parsed).take(value, _encoding.DEPTH_MAX)
+    return _Taker(parsed, is_strict=is_strict).take(value, _encoding.DEPTH_MAX)
 
 
 class _Taker:
-    def __init__(self, parsed: Type) -> None:
-        self._parsed = parsed
+    def __init__(self, parsed: Type, *, is_strict: bool) -> None:
+        self._parsed, self._is_strict = parsed, is_strict
 
     def take(self, value: Any, depth: int) -> Taken:
         kind: Any = type(value)
@@ -55,16 +56,17 @@ class _Taker:
             return form, {"table": table}
         elif kind.__name__ == "ndarray" and _arrays.is_raw(value):
             return value, RAW_ARRAY
-        elif (known := kind_of(kind)) and not has_other_state(value):
-            if named := self._name(_hidden.original_class(kind)):
-                state, detail = known.split(value)
-                if detail is not None:
-                    named["detail"] = list(self.take(detail, _encoding.DEPTH_MAX))
-                return _with_state(named, self.take(state, depth))
+        elif (known := kind_of(kind)) and not has_other_state(value) and (named := self._name(kind)):
+            state, detail = known.split(value)
+            if detail is not None:
+                named["detail"] = list(self.take(detail, _encoding.DEPTH_MAX))
+            return _with_state(named, self.take(state, depth))
         return self._documented_form(value, depth)
 
     def _documented_form(self, value: Any, depth: int) -> Taken:
         """For an object whose class can't be restored. The items of a container still can be."""
+        if self._is_strict:
+            raise MisfitError("has a class that can't be restored")
         is_text = isinstance(value, str | bytes | bytearray | memoryview)
         if isinstance(value, Mapping | Sequence | Set | ValuesView) and not is_text:
             return self.take(_forms.form(value), depth)
@@ -72,11 +74,11 @@ class _Taker:
 
     def _name(self, kind: type) -> Description | None:
         """The part of a description that names a class; None if a replay couldn't find the class."""
-        origin, arguments = _classes.split_generic(kind)
+        origin, arguments = _classes.split_generic(_hidden.original_class(kind))
         named: Description = {"class": _classes.path_of(origin)}
         if arguments and None not in (paths := list(map(_classes.describe_hint, arguments))):
             named["arguments"] = paths
-        is_known = _classes.can_be_found(origin) or any(it.origin is kind for it in self._parsed.within())
+        is_known = _classes.can_be_found(origin) or kind in self._parsed.classes
         return named if is_known else None
 
     def _list(self, items: Collection[Any], depth: int) -> Taken:

@@ -1,7 +1,7 @@
 """The step results of jobs that began before state machine version 18: plain JSON, or else a snapshot.
 
-The annotation converts the JSON, which can change a value. These jobs must go on getting exactly that, because
-their stored steps are found by arguments that were computed from such values.
+The annotation converts the JSON, which can change a value. These jobs must go on getting exactly that,
+because their stored steps are found by arguments that were computed from such values.
 """
 
 from __future__ import annotations

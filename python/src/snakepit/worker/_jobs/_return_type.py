@@ -45,6 +45,19 @@ class ReturnType:
         """Whether there is a `reader`."""
         return not isinstance(self.reader, MisfitError)
 
+    @functools.cached_property
+    def may_have_constraints(self) -> bool:
+        """Whether a value that has this type can still be invalid."""
+        return self.is_readable and any(it.is_pydantic for it in self.parsed.within())
+
+    def check_constraints(self, value: Any) -> None:
+        """Raise Invalid if pydantic rejects a result of this type, such as a model that was changed later."""
+        with self.final_errors, _table_readers.as_before():
+            violation = find_violation(self.parsed, value)
+            # Other errors say only that the JSON isn't enough to create the value, which nothing needs here.
+            if violation is not None and hasattr(violation.__cause__, "errors"):
+                raise violation
+
     def check_misfit(self, value: Any) -> None:
         """Raise Invalid or warn, because a result can't be converted to this type."""
         classes: set[type] = set()

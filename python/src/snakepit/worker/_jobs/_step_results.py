@@ -1,8 +1,8 @@
 """Stores the results of a step, so that its caller gets equal objects in the first run and in every replay.
 
-Plain JSON, bytes and a single array are stored as any other value. Other results have a type URL of their own,
-their JSON as the value, and the compressed description of `_exact` as the binary data. Large JSON is compressed
-too, and then comes first in the binary data.
+Plain JSON, bytes and a single array are stored as any other value. Other results have a type URL of their
+own, their JSON as the value, and the compressed description of `_exact` as the binary data. Large JSON is
+compressed too, and then comes first in the binary data.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class StepResults:
             return self._take(item)
 
     def encode_stream(self, kind: str, items: list[Part], returned: Part) -> StepResult:
-        """What to store for a stream that has ended. It is read as a pair of its items and its return value."""
+        """What to store for a finished stream. `read` returns a pair of its items and its return value."""
         text = b"[[%s],%s]" % (b",".join(item.text for item in items), returned.text)
         if not has_safe_defaults():
             return _former_results.pack(kind, text)
@@ -100,6 +100,8 @@ class StepResults:
         """The value to store, and whether it has the annotated type."""
         returns = self._returns
         if _conforming.fits(returns.parsed, value):
+            if self._converts and returns.may_have_constraints:
+                returns.check_constraints(value)
             return value, True
         if self._converts and returns.is_readable:
             with contextlib.suppress(MisfitError, Invalid):

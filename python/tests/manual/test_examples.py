@@ -22,8 +22,6 @@ NOT_RUN = [
     ("docs/operations/backup-continuous.md", "cp ", "the Rust tests in backups::runbooks run it"),
     ("docs/operations/backup-continuous.md", "snakepit ", "the Rust tests in backups::runbooks run it"),
     ("docs/operations/operating.md", '{"format_version"', "the Rust tests in faults::lost_files use it"),
-    ("docs/operations/sealed.md", "@workflow", "it is a sketch; markers/test_directions.py runs its pattern"),
-    ("docs/operations/sealed.md", "@step", "it is a sketch; markers/test_directions.py runs its pattern"),
     ("docs/operations/upgrade.md", "for host in a b c", "it needs ssh, apt and systemd on three machines"),
     ("python/examples/chat/README.md", "pip install torch", "it downloads a language model"),
 ]

@@ -1,10 +1,12 @@
 """Tools that move a marker between sessions in every way, and that emit one in every state of a job."""
 
+import asyncio
 import contextlib
 import time
+from collections.abc import Iterator
 
 from snakepit import Session, Transaction, connect, current_job, durable, step, tool, workflow
-from snakepit.errors import SnakepitError, ToolError
+from snakepit.errors import Denied, SnakepitError, ToolError
 from tests.markers.value_tools import mark
 
 
@@ -131,6 +133,117 @@ def gather(session: Session, sources: list[str]) -> int:
     count = len(peek(sources))
     session.ask("go on?", by="*", timeout_s=3600)
     return count
+
+
+def stumble(source: str, how: str) -> None:
+    """The source has a job named `failed`."""
+    session, job = connect().session(source), connect().job(f"failed@{source}")
+    match how:
+        case "job":
+            job.result()
+        case "call":
+            connect().call("complain", source)
+        case "wrapped":
+            try:
+                job.result()
+            except ToolError as error:
+                raise RuntimeError(f"no report: {error}") from None
+        case "quoted":
+            int(session["document"])
+        case "own refusal":
+            raise Denied(session["document"])
+        case "step":
+            peek([source], fails=True)
+        case "replayed":
+            int(peek([source])[0])
+        case "missing":
+            try:
+                job.result()
+            except ToolError:
+                session["absent"]
+
+
+WAYS_TO_FAIL = ("job", "wrapped", "quoted", "own refusal", "step", "replayed")
+
+
+@tool
+def stumble_in_call(source: str, how: str) -> None:
+    stumble(source, how)
+
+
+@tool
+async def stumble_in_task(source: str, how: str) -> None:
+    await asyncio.to_thread(stumble, source, how)
+
+
+@durable(retries=1, retry_delay_s=0)
+def stumble_in_job(source: str, how: str) -> None:
+    stumble(source, how)
+
+
+@step
+def keep(source: str, how: str) -> object:
+    connect().session(source).add("runs", 1)
+    return fetch(source, how)
+
+
+@step
+def peek_lazily(source: str) -> Iterator[str]:
+    yield connect().session(source)["document"]
+
+
+@step(retries=0)
+def peek_inside(source: str) -> list[str]:
+    """Only the second attempt stores this step, which then has the value from a replay alone."""
+    documents = peek([source])
+    if current_job().attempt == 1:
+        raise ConnectionError
+    return documents
+
+
+@durable(retries=0, serial=False)
+def collect(session: Transaction, source: str, ways: list[str]) -> bool:
+    """Fails until `go` is set. Returns whether each step has given the marker."""
+
+    @step
+    def peek_and_count() -> str:
+        session["peeks"] = 1
+        return connect().session(source)["document"]
+
+    values = [keep(source, how) for how in ways]
+    values += [list(peek_lazily(source)), peek_and_count()]
+    session["go"]
+    return all(mark("sealed") in str(value) for value in values)
+
+
+@durable(retries=1, retry_delay_s=0)
+def collect_nested(session: Session, source: str, deletes: bool = False) -> int:
+    try:
+        return len(peek_inside(source))
+    except ConnectionError:
+        if deletes:
+            connect().session(source).delete_session()
+        raise
+
+
+@durable(retries=0)
+def falls_back(session: Session, source: str, keeps_value: bool) -> None:
+    try:
+        peek([source]) if keeps_value else send_nothing(source)
+    except SnakepitError:
+        with contextlib.suppress(SnakepitError):
+            fall_back(session)
+    session["go"]
+
+
+@step
+def fall_back(session: Session) -> None:
+    session["fallback"] = True
+
+
+@step
+def send_nothing(source: str) -> None:
+    connect().session(source).export()
 
 
 WAYS_OUT = ("set", "update", "register", "append", "transact", "program", "submit", "call")

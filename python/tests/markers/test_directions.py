@@ -104,6 +104,101 @@ def test_a_workflows_error_does_not_quote_a_sealed_child(nodes):
     assert_nothing_in_plaintext(nodes)
 
 
+@pytest.fixture(params=["node", "memory"])
+def client(request, nodes):
+    if request.param == "node":
+        yield nodes.client
+    else:
+        with testing.connect(direction_tools) as client:
+            yield client
+
+
+def with_failed_job(session):
+    with pytest.raises(ToolError, match=mark("sealed")):
+        session.submit("complain", job_name="failed").result()
+    return session
+
+
+def error_of(client, own, tool, **arguments):
+    def run():
+        if tool == "stumble_in_job":
+            return own.submit(tool, **arguments).result()
+        return client.call(tool, own.id, **arguments)
+
+    with pytest.raises(ToolError) as caught:
+        run()
+    return caught.value
+
+
+@pytest.mark.parametrize("subject", [None, ""], ids=["unsealed", "another subject"])
+@pytest.mark.parametrize("tool", ["stumble_in_call", "stumble_in_task", "stumble_in_job"])
+def test_errors_outside_workflows_do_not_quote_other_subjects(nodes, client, tool, subject):
+    source, own = with_failed_job(new_session(client, "")), new_session(client, subject)
+    ways = direction_tools.WAYS_TO_FAIL + ("call",) * (subject is None)
+    errors = {how: error_of(client, own, tool, source=source.id, how=how) for how in ways}
+    for error in errors.values():
+        assert error.tool_message.endswith(
+            f"withheld, because the tool has read the sealed session {source.id}"
+        )
+        assert "in stumble\n" in error.traceback
+        assert search.markers(repr(vars(error)).encode()) == set()
+    assert (errors["quoted"].type, errors["own refusal"].type) == ("ValueError", "Denied")
+    assert (
+        errors["job"].hint
+        == errors["wrapped"].hint
+        == f"`snakepit job show failed@{source.id}` has the cause"
+    )
+    missing = error_of(client, own, tool, source=source.id, how="missing")
+    assert "absent" in missing.tool_message
+    assert search.markers(repr(vars(missing)).encode()) == set()
+    assert_nothing_in_plaintext(nodes)
+
+
+def test_a_job_keeps_its_errors_within_its_subject(client):
+    subject = uuid.uuid4().hex
+    source, own = with_failed_job(new_session(client, subject)), new_session(client, subject)
+    assert mark("sealed") in str(error_of(client, own, "stumble_in_job", source=source.id, how="job"))
+
+
+@pytest.mark.parametrize("subject", [None, ""], ids=["unsealed", "another subject"])
+def test_stored_steps_keep_sealed_values_under_their_own_key(nodes, subject):
+    source, own = new_session(nodes.client, ""), new_session(nodes.client, subject)
+    ways = ["step", "step_error"] + ["call"] * (subject is None)
+    finishes, outlives = jobs = [own.submit("collect", source=source.id, ways=ways) for _ in range(2)]
+    assert [state_at_end(job) for job in jobs] == ["failed"] * 2
+    nested = own.submit("collect_nested", source=source.id)
+    assert nested.result() == 1
+    own["go"] = True
+    finishes = finishes.retry(force=True)
+    assert finishes.result() is True
+    assert source["runs"] == 2 * len(ways)
+    assert_nothing_in_plaintext(nodes)
+    assert timeline(nodes.client, nested) == timeline(nodes.client, outlives) == {"sealed"}
+
+    nodes.client.erase_subject(source.info().subject)
+    assert timeline(nodes.client, nested) == timeline(nodes.client, outlives) == set()
+    with pytest.raises(ToolError, match=r"keep can't be replayed, .* erased since"):
+        outlives.retry(force=True).result()
+
+
+def test_a_step_inherits_the_subject_of_a_deleted_session(nodes):
+    source, own = new_session(nodes.client, ""), new_session(nodes.client)
+    assert own.submit("collect_nested", source=source.id, deletes=True).result() == 1
+    assert_nothing_in_plaintext(nodes)
+
+
+def test_a_retry_does_not_take_an_erased_step_for_a_failed_one(nodes):
+    source, own = new_session(nodes.client, ""), new_session(nodes.client)
+    jobs = [own.submit("falls_back", source=source.id, keeps_value=it) for it in (True, False)]
+    assert [state_at_end(job) for job in jobs] == ["failed"] * 2
+    nodes.client.erase_subject(source.info().subject)
+    own["go"] = True
+    with pytest.raises(ToolError, match="erased since"):
+        jobs[0].retry(force=True).result()
+    jobs[1].retry(force=True).result()
+    assert "fallback" not in own
+
+
 def test_replays_after_an_erasure(nodes):
     sources = [new_session(nodes.client, "") for _ in range(2)]
     own, ids = new_session(nodes.client), [source.id for source in sources]
@@ -134,15 +229,20 @@ def test_a_workflow_exports_erases_and_confirms(nodes):
     assert_nothing_in_plaintext(nodes)
 
 
-def test_a_timeline_follows_the_read_rules_of_other_sessions(nodes, customer):
+@pytest.mark.parametrize("tool", ["gather", "collect_nested"])
+def test_a_timeline_follows_the_read_rules_of_other_sessions(nodes, customer, tool):
     source, own = new_session(nodes.client), new_session(customer)
     source["document"] = mark("guarded")
-    job = until_asking(own.submit("gather", sources=[source.id]))
+    if tool == "gather":
+        job = until_asking(own.submit(tool, sources=[source.id]))
+    else:
+        job = own.submit(tool, source=source.id)
+        job.result()
     assert timeline(customer, job) == {"guarded"}
     source.set_access("document", {"read": {"principals": ["staff"]}})
     assert timeline(customer, job) == set()
     del source["document"]
-    assert state_at_end(answer(job)) == "succeeded"
+    assert state_at_end(answer(job) if tool == "gather" else job) == "succeeded"
     assert timeline(customer, job) == set()
     assert timeline(nodes.client, job) == {"guarded"}
 

@@ -3,7 +3,7 @@
 //! A tool can read variables that its caller can't, and any later argument, result or error of a step may be derived from
 //! them. Nothing tracks that, and reads inside steps aren't recorded. So a timeline has values only for a reader who may
 //! read every variable that the session has had since the job was first submitted. The same goes for the other sessions
-//! that a workflow has read.
+//! that a workflow or a step has read.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,8 +21,10 @@ use super::entry::{sources, split_state, take_entry};
 use super::operations::preview;
 use super::outline::last_entry_in_log;
 use super::read::submit_event_at;
+use super::timeline::show_result;
 use crate::failure::{Failure, invalid_data};
 use crate::replica::events::{event_at, find_last_event};
+use crate::replica::sealing::{decrypt_bytes, step_aad};
 use crate::request::RequestContext;
 
 /// How much of the log one request may search for deleted variables, in bytes. An event counts as at least
@@ -57,6 +59,9 @@ impl Jobs {
         let key = self.key_unless_erased(context, &row).await?;
         let session_id = row.session_id.clone();
         let (origin, user) = (context.origin.clone(), context.user.clone());
+        let own_key = key.clone();
+        let mut sessions: BTreeSet<_> =
+            job.steps.iter().flat_map(|it| it.sources.clone()).collect();
         let read = self.replica.read_view(move |state, rows| {
             let mut denies = |_: &str, rules: &str| denies(&origin, &[Action::Read], rules);
             let mut entries = Vec::new();
@@ -65,7 +70,7 @@ impl Jobs {
                 if may_read_log {
                     return Ok(None);
                 }
-                let mut sessions: BTreeSet<_> = entries.iter().flat_map(sources).collect();
+                sessions.extend(entries.iter().flat_map(sources));
                 let is_off_limits = |id: &String| user.as_ref().is_some_and(|it| !it.may_use(id));
                 if sessions.iter().any(is_off_limits) {
                     return Ok(Some(OFF_LIMITS));
@@ -83,11 +88,15 @@ impl Jobs {
         });
         let (reason, entries) = read.await?;
         let Some(reason) = reason else {
+            // Like an erased value, one whose key is out of reach is only left out.
             for step in job.steps.iter_mut().filter(|step| is_encrypted(step)) {
+                if !step.sources.is_empty() {
+                    let _ = self.show_foreign_step(own_key.as_deref(), step).await;
+                    continue;
+                }
                 let is_latest =
                     |it: &&JobEntryRecorded| [it.number, it.start].contains(&step.number);
                 let mut entry = entries.iter().find(is_latest).cloned().unwrap_or_default();
-                // Like an erased value, one whose key is out of reach is only left out.
                 let _ = self.open_foreign_values(&session_id, &mut entry).await;
                 step.result = preview(&entry.result);
             }
@@ -97,6 +106,7 @@ impl Jobs {
             step.arguments.clear();
             step.result.clear();
             step.result_bytes = 0;
+            step.sources.clear();
         }
         let separator = if job.refusal.is_empty() { "" } else { "; " };
         job.refusal = format!(
@@ -104,6 +114,30 @@ impl Jobs {
             job.refusal
         );
         job.refusal_kind = "history".into();
+        Ok(())
+    }
+
+    /// Adds the result of a stored step that other subjects' keys encrypt. `key` is that of the job's own session.
+    async fn show_foreign_step(
+        &self,
+        key: Option<&Key>,
+        step: &mut JobStep,
+    ) -> Result<(), Failure> {
+        let position = step.position;
+        let read = self
+            .replica
+            .read_blocking(move |state| Ok(event_at(state, position)?));
+        let event = read.await?;
+        if let Payload::JobStepStored(stored) = &event.payload {
+            let aad = step_aad(&event.session_id, &stored.digest);
+            let bytes = decrypt_bytes(key, &aad, &stored.result)?;
+            if let Some(result) = self
+                .open_foreign_step(&event.session_id, &stored.name, &bytes)
+                .await?
+            {
+                show_result(step, result);
+            }
+        }
         Ok(())
     }
 

@@ -8,9 +8,10 @@ use snakepit_machine::{
     AttemptRow, Body, JobRows as _, OPEN_EPOCH, Payload, PutSignalStep, PutStep, Rejection,
     SAFE_DEFAULTS_SINCE, attempt_of,
 };
-use snakepit_proto::session::{PutStepRequest, StepResult};
+use snakepit_proto::session::{GetStepResponse, PutStepRequest};
 
 use super::Jobs;
+use super::foreign_values::split_step;
 use crate::failure::{Failure, invalid_data};
 use crate::replica::events::event_at;
 use crate::replica::sealing::{decrypt_bytes, step_aad};
@@ -23,7 +24,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
         digest: Vec<u8>,
-    ) -> Result<Option<StepResult>, Failure> {
+    ) -> Result<GetStepResponse, Failure> {
         let replica = &self.replica;
         let attempt = self.calling_attempt(context)?;
         let key = replica.session_key(context, &attempt.session_id).await?;
@@ -32,23 +33,29 @@ impl Jobs {
             None => digest,
         };
         let aad = step_aad(&attempt.session_id, &digest);
+        let job = attempt.clone();
         let read = replica.read_blocking(move |state| {
             let rows = state.rows();
-            let steps = rows.job_steps(&attempt.session_id, OPEN_EPOCH, &attempt.name)?;
+            let steps = rows.job_steps(&job.session_id, OPEN_EPOCH, &job.name)?;
             let steps = steps.unwrap_or_default();
             let Some(&position) = steps.get(&digest) else {
                 return Ok(None);
             };
             match event_at(state, position)?.payload {
-                Payload::JobStepStored(step) => Ok(Some(step.result)),
+                Payload::JobStepStored(step) => Ok(Some(step)),
                 _ => Err(invalid_data(format!("event {position} stores no step")).into()),
             }
         });
-        let Some(bytes) = read.await? else {
-            return Ok(None);
+        let Some(step) = read.await? else {
+            return Ok(GetStepResponse::default());
         };
-        let bytes = decrypt_bytes(key.as_deref(), &aad, &bytes)?;
-        Ok(Some(StepResult::decode(&*bytes)?))
+        let bytes = decrypt_bytes(key.as_deref(), &aad, &step.result)?;
+        let (sources, mut result) = split_step(&bytes)?;
+        if result.is_none() {
+            let opened = self.open_foreign_step(&attempt.session_id, &attempt.name, &bytes);
+            result = Some(opened.await?.ok_or_else(|| erased(&step.step))?);
+        }
+        Ok(GetStepResponse { result, sources })
     }
 
     /// Stores a step's result. Returns the log index, and whether an existing result was kept instead.
@@ -62,11 +69,20 @@ impl Jobs {
         context
             .granted_jobs_session
             .get_or_init(|| session_id.clone());
+        let mut result = request.result.unwrap_or_default().encode_to_vec();
+        if !request.sources.is_empty() {
+            let call_id = &context.origin.call_id;
+            let job = self.replica.state.rows().job_of_call(call_id)?;
+            let job = job.ok_or_else(|| Rejection::fenced(call_id))?;
+            result = self
+                .seal_foreign_step(context, &job, result, request.sources)
+                .await?;
+        }
         let step = PutStep {
             session_id,
             step: request.step,
             digest: request.digest.into(),
-            result: request.result.unwrap_or_default().encode_to_vec(),
+            result,
         };
         let body = match request.consumed {
             Some(signal) if self.replica.machine_version() >= SAFE_DEFAULTS_SINCE => {
@@ -102,4 +118,13 @@ impl Jobs {
         let attempt = self.replica.state.rows().attempt(call_id)?;
         Ok(attempt.ok_or_else(|| Rejection::fenced(call_id))?)
     }
+}
+
+/// Workers recognize this refusal by the words "has been erased since".
+fn erased(step: &str) -> Rejection {
+    Rejection::refused(format!(
+        "the step {step} can't be replayed, because it has read a sealed session whose subject has been erased since; \
+         hint: check what this job has done before you submit another; read each subject in a job of its own, or in a \
+         step that returns None"
+    ))
 }

@@ -14,14 +14,13 @@ from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._running import current, runs_jobs, workflow_hosts
-from snakepit._tools import _table_changes
 from snakepit._tools._callables import take_places
 from snakepit._tools._direct_calls import unguarded
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _trace_context
-from snakepit._values import _encoding, _nested_arrays, _table_types, _tool_errors
+from snakepit._values import _detail_texts, _encoding, _table_types, _tool_errors
 from snakepit.errors import Exhausted, Invalid
-from snakepit.worker._calls import _failure_log, _outcome
+from snakepit.worker._calls import _failure_log, _outcome, _sealed_errors
 from snakepit.worker._calls._callbacks import Callbacks
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._calls._telemetry import Telemetry
@@ -239,13 +238,13 @@ class Runner:
         except (Invalid, Exhausted) as error:
             mark_final(error)
             raise
-        if invocation.array_types and result.success:
-            result.metadata[_nested_arrays.KEY] = invocation.array_types
-        if (types := invocation.table_types) and result.success:
-            if result.ByteSize() + len(types) <= self._bytes_max - _outcome.FRAME_BYTES:
-                result.metadata[_table_types.KEY] = types
-            else:
-                _table_changes.warn_of_all(f"the result of {invocation.call.tool}")
+        if invocation.details and result.success:
+            result.metadata[_detail_texts.RESULT_KEY] = invocation.details
+        if invocation.table_types and result.success:
+            result.metadata[_table_types.KEY] = invocation.table_types
+            if (size := result.ByteSize()) > self._bytes_max - _outcome.FRAME_BYTES:
+                message = _outcome.too_large_message("the result with its dtypes", size, self._bytes_max)
+                result = _outcome.error_result(invocation.sequence, "Exhausted", message, start_ns)
         if type(value) is _items.LargeLastItem:
             result.metadata[_items.LAST_ITEM] = "1"
         if not result.success and invocation.job is not None:
@@ -340,7 +339,9 @@ def _exception_result(invocation: Invocation, error: BaseException, start_ns: in
         step = failed_step(error)
     # The event log keeps a job's error.
     is_logged = invocation.job is not None
-    result = _outcome.exception_result(invocation.sequence, error, start_ns, is_logged=is_logged)
+    # A workflow's attempt has already withheld what its journal requires.
+    shown = error if invocation.entry.is_workflow else _sealed_errors.without_values(invocation, error)
+    result = _outcome.exception_result(invocation.sequence, shown, start_ns, is_logged=is_logged)
     if invocation.rejected_arguments:
         result.error.details.update(_tool_errors.REJECTED_ARGUMENTS)
     if invocation.job is not None:

@@ -9,7 +9,6 @@
 //! | `questions` | Shows and answers questions |
 
 mod children;
-mod foreign_values;
 mod journal;
 mod questions;
 mod signals;

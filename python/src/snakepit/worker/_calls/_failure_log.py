@@ -1,6 +1,7 @@
 """Logs the exceptions and timeouts of tools, through `logging`, so that error trackers see them too.
 
-Of a call in a sealed session, only the exception's type and code locations are logged.
+Of a call that runs in a sealed session or has read one, only the exception's type and code locations
+are logged.
 """
 
 from __future__ import annotations
@@ -20,10 +21,9 @@ from snakepit._running import current
 from snakepit._values._known_secrets import hide
 from snakepit._values._scrubbing import scrub_job_error
 from snakepit.errors import SnakepitError
-from snakepit.worker._calls import _outcome, _stacks
+from snakepit.worker._calls import _outcome, _sealed_errors, _stacks
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._runtime import _tracebacks
-from snakepit.worker._runtime._output import SEALED_PREFIX
 
 # The logger is created at the first failure, because `logging.config` disables those that exist already.
 LOGGER: Final = "snakepit.tool"
@@ -170,7 +170,7 @@ def _record(invocation: Invocation, what: str, error: BaseException) -> logging.
     # Error trackers group records without an exception by this template.
     template = kind.replace("%", "%%") + " in %s"
     extra = {"tool": call.tool, "call_id": call.call_id, "job_id": call.job.id}
-    if call.session_id.startswith(SEALED_PREFIX):
+    if invocation.is_sealed or _sealed_errors.sealed_sources(invocation):
         locations = _tracebacks.format_locations(error)[-_TRACE_CHARS_MAX:]
         arguments = (subject, locations)
         return logger.makeRecord(

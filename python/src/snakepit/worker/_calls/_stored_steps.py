@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import os
 import time
+from collections.abc import Sequence
 from typing import Any
 
 from snakepit._client._scope import CLUSTER_SCOPE, Steps
@@ -32,6 +33,8 @@ class StoredSteps:
         # Includes the keys of failed and cancelled requests, which may still commit.
         self._own_keys: set[bytes] = set()
         self._confirmed_at = received
+        # For the results that this run has loaded: the other sessions that their steps had read.
+        self.sources: dict[bytes, list[str]] = {}
         # A step that must be stored before any other, but not if there is no other.
         self.marker: PutStepRequest | None = None
 
@@ -57,17 +60,27 @@ class StoredSteps:
         response = yield CLUSTER_SCOPE.call(_methods.GET_STEP, GetStepRequest(digest=key), lambda it: it)
         self._confirmed_at = time.monotonic()
         result: StepResult | None = response.result if response.HasField("result") else None
+        if response.sources:
+            self.sources[key] = list(response.sources)
         if result is not None and key not in self._own_keys:
             self._earlier_keys.add(key)
         return result
 
-    def put(self, key: bytes, name: str, result: StepResult, consumed: Signal | None = None) -> Steps[bool]:
+    def put(
+        self,
+        key: bytes,
+        name: str,
+        result: StepResult,
+        consumed: Signal | None = None,
+        *,
+        sources: Sequence[str] = (),
+    ) -> Steps[bool]:
         """Store a result. Returns whether the key already had one, which it keeps."""
         self._own_keys.add(key)
         if (marker := self.marker) is not None:
             yield CLUSTER_SCOPE.call(_methods.PUT_STEP, marker, lambda it: it)
             self.marker = None
-        request = PutStepRequest(digest=key, step=name, result=result, consumed=consumed)
+        request = PutStepRequest(digest=key, step=name, result=result, consumed=consumed, sources=sources)
         existed: bool = yield CLUSTER_SCOPE.call(_methods.PUT_STEP, request, lambda it: it.existed)
         self._confirmed_at = time.monotonic()
         return existed

@@ -1,7 +1,7 @@
 """Watches the requests that a call sends to other sessions, through any client.
 
-A sealed call must not send values outside its subject, where an erasure wouldn't reach them. For a workflow's
-step, the sessions that it reads are noted, so that its outcome can be protected like their values.
+A sealed call must not send values outside its subject, where an erasure wouldn't reach them. The sessions
+that a call or a step reads are noted, so that its outcome can be protected like their values.
 """
 
 from __future__ import annotations
@@ -15,9 +15,11 @@ from snakepit._client._sender import Sender
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto import snakepit_bridge_pb2 as bridge
 from snakepit._tools._durable import mark_final
-from snakepit.errors import Denied, Refused, SessionNotFoundError
+from snakepit.errors import Denied, Refused, SessionNotFoundError, SnakepitError
+from snakepit.worker._calls import _step_sources
 from snakepit.worker._calls._callbacks import Callbacks, Caller
 from snakepit.worker._calls._step_runs import StepRuns
+from snakepit.worker._runtime import _stray_errors
 from snakepit.worker._runtime._output import SEALED_PREFIX
 
 # In a workflow's step: the sessions that it has read.
@@ -58,6 +60,7 @@ _HINT: Final = (
 
 class _Invocation(Caller, Protocol):
     callbacks: Callbacks
+    sealed_reads: set[str]
     shared_sessions: tuple[str, ...]
     steps: StepRuns
 
@@ -79,8 +82,18 @@ def check(invocation: _Invocation, request: object) -> None:
             "where an erasure wouldn't reach the values"
         )
         raise mark_final(Refused(f"{problem}; hint: {_HINT}", hint=_HINT))
-    if (read := sources.get()) is not None and _returns_values(request):
+    if _returns_values(request):
+        _note_read(invocation, session_id)
+
+
+def _note_read(invocation: _Invocation, session_id: str) -> None:
+    if session_id.startswith(SEALED_PREFIX):
+        invocation.sealed_reads.add(session_id)
+        _stray_errors.note_session(session_id)
+    if (read := sources.get()) is not None:
         read.add(session_id)
+    elif session_id not in ("", invocation.call.job.id.partition("@")[2]):
+        _step_sources.note([session_id])
 
 
 def _sends_values(request: object) -> bool:
@@ -103,21 +116,33 @@ def _returns_values(request: object) -> bool:
 
 def is_outside(invocation: _Invocation, session_id: str) -> bool:
     """Whether erasing the subject of the call's session is known to spare another session, or the reverse."""
-    own_id = invocation.call.session_id
-    if not (own_id.startswith(SEALED_PREFIX) and session_id.startswith(SEALED_PREFIX)):
-        return True
-    if not invocation.call.HasField("job"):
-        # Only jobs can look at other sessions.
-        return False
-    subjects = invocation.steps.trail.subjects
-    sender = Sender(invocation.callbacks.transport(invocation), _TIMEOUT_S)
     try:
-        for unknown in [it for it in (own_id, session_id) if it not in subjects]:
-            subjects[unknown] = sender.send(sessions.info(Scope(unknown, metadata=_LOOKUP_HEADERS))).subject
+        return _has_same_subject(invocation, session_id) is False
     except Denied:
         # External workers are always denied. Otherwise, the session belongs to another user.
         return invocation.callbacks.is_own_worker
     except (SessionNotFoundError, Refused):
         # The session is missing or erased, so it takes no values.
         return False
-    return subjects[session_id] != subjects[own_id]
+
+
+def may_be_outside(invocation: _Invocation, session_id: str) -> bool:
+    """Whether a session is not known to have the call's own subject."""
+    try:
+        return not _has_same_subject(invocation, session_id)
+    except SnakepitError:
+        return True
+
+
+def _has_same_subject(invocation: _Invocation, session_id: str) -> bool | None:
+    """None if the call can't tell, because only jobs can look at other sessions."""
+    own_id = invocation.call.session_id
+    if not (own_id.startswith(SEALED_PREFIX) and session_id.startswith(SEALED_PREFIX)):
+        return False
+    if not invocation.call.HasField("job"):
+        return None
+    subjects = invocation.steps.trail.subjects
+    sender = Sender(invocation.callbacks.transport(invocation), _TIMEOUT_S)
+    for unknown in [it for it in (own_id, session_id) if it not in subjects]:
+        subjects[unknown] = sender.send(sessions.info(Scope(unknown, metadata=_LOOKUP_HEADERS))).subject
+    return subjects[session_id] == subjects[own_id]

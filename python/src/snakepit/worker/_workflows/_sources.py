@@ -11,8 +11,7 @@ import json
 from typing import Any, Final
 
 from snakepit._values._known_secrets import HIDDEN
-from snakepit.errors import SnakepitError
-from snakepit.worker._calls import _subjects
+from snakepit.worker._calls import _sealed_errors, _subjects
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._runtime._output import SEALED_PREFIX
 from snakepit.worker._workflows._model import ERASED, Entry, Operation
@@ -71,14 +70,10 @@ class Sources:
         is_safe = not isinstance(error, Exception) or getattr(error, "message", None) == ERASED
         if is_safe or not any(map(self._has_other_subject, self._sealed)):
             return error
-        withheld: Exception = type(type(error).__qualname__, (Exception,), {})(_WITHHELD)
-        return withheld.with_traceback(error.__traceback__)
+        return _sealed_errors.stand_in(error, _WITHHELD)
 
     def _has_other_subject(self, session_id: str) -> bool:
-        try:
-            return session_id.startswith(SEALED_PREFIX) and _subjects.is_outside(self._invocation, session_id)
-        except SnakepitError:
-            return True
+        return session_id.startswith(SEALED_PREFIX) and _subjects.may_be_outside(self._invocation, session_id)
 
 
 def _is_request(operation: Operation) -> bool:

@@ -7,6 +7,10 @@ use crate::{JobRow, JobRows as _, Rows, RowsError, SERIAL_GUESS};
 /// the position of the first submit, or empty in that event itself.
 pub const FIRST_SUBMIT: &str = "snakepit.first_submit";
 
+/// Takes the place of [`FIRST_SUBMIT`] in a cron job, whose runs get their rules from `StartSafeRun`. Workers validate the
+/// arguments of a cron job only if it has this mark.
+pub const CHECKED_CRON: &str = "snakepit.checked_cron";
+
 /// Keeps [`FIRST_SUBMIT`] off a job that was submitted while a worker of 0.10.0 served its tool. Such a worker gives steps other
 /// idempotency keys, so a retry on a newer worker would repeat their effects.
 pub const EARLIER_WORKERS: &str = "snakepit.earlier_workers";
@@ -16,7 +20,14 @@ pub const PARENT: &str = "snakepit.parent";
 
 /// Whether a key is no metadata for the job's calls.
 pub fn is_mark(key: &str) -> bool {
-    [EARLIER_WORKERS, FIRST_SUBMIT, PARENT, SERIAL_GUESS].contains(&key)
+    [
+        CHECKED_CRON,
+        EARLIER_WORKERS,
+        FIRST_SUBMIT,
+        PARENT,
+        SERIAL_GUESS,
+    ]
+    .contains(&key)
 }
 
 /// The position of a job's first submit, given its latest one. `None` if the job, or the current run of a cron job, began
@@ -35,9 +46,9 @@ pub fn first_submit(
 /// The metadata that a retry keeps of the submit at `position`.
 pub fn retry_mark(submit: &JobSubmitted, position: u64) -> Vec<(String, String)> {
     let first = marked_position(submit, position).map(|it| (FIRST_SUBMIT.into(), it.to_string()));
-    let parent = submit.metadata.get(PARENT);
-    let parent = parent.map(|it| (PARENT.into(), it.clone()));
-    first.into_iter().chain(parent).collect()
+    let keep = |key: &str| Some((key.to_owned(), submit.metadata.get(key)?.clone()));
+    let kept = [PARENT, CHECKED_CRON].into_iter().filter_map(keep);
+    first.into_iter().chain(kept).collect()
 }
 
 fn marked_position(submit: &JobSubmitted, position: u64) -> Option<u64> {

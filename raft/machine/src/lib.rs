@@ -63,7 +63,9 @@ pub use job::{
     check_job_name, submit_digest,
 };
 pub use job_lookup::{JobRows, JobWait};
-pub use job_marks::{EARLIER_WORKERS, FIRST_SUBMIT, PARENT, first_submit, is_mark, retry_mark};
+pub use job_marks::{
+    CHECKED_CRON, EARLIER_WORKERS, FIRST_SUBMIT, PARENT, first_submit, is_mark, retry_mark,
+};
 pub use job_signals::EarlierSignals;
 pub use kept::Kept;
 pub use lifetime::Lifetime;

@@ -131,10 +131,12 @@ impl SubmitJob {
         let when_ended = self.check_awaited(draft, session_id, is_retry, work)?;
         let submitted = draft.context().position;
         let mut metadata = self.metadata.clone();
-        // A cron job gets its mark from `StartSafeRun`.
-        let is_safe = self.cron.is_empty() && !metadata.contains_key(EARLIER_WORKERS);
-        if context.version.marks_jobs() && !is_retry && is_safe {
-            metadata.insert(FIRST_SUBMIT.into(), String::new());
+        if context.version.marks_jobs() && !is_retry && !metadata.contains_key(EARLIER_WORKERS) {
+            let mark = match self.cron.is_empty() {
+                true => FIRST_SUBMIT,
+                false => crate::CHECKED_CRON,
+            };
+            metadata.insert(mark.into(), String::new());
         }
         draft.push_other(Payload::JobSubmitted(stored::JobSubmitted {
             name: self.name.clone(),

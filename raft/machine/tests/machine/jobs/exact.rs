@@ -193,7 +193,7 @@ fn a_submit_records_its_options() {
         key: "key".into(),
         arguments: b"arguments".to_vec(),
         digest: vec![1; 32],
-        metadata: map(&[("k", "v")]),
+        metadata: map(&[("k", "v"), (snakepit_machine::CHECKED_CRON, "")]),
         options: Some(options),
         serial: true,
         without_session: true,

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
-from snakepit import Content, LocalCluster
+from snakepit import Content, LocalCluster, errors
 from tests.mcp.mcp_tools import PNG
 from tests.support import mcp_node
 from tests.support.mcp_node import INITIALIZE, LEGACY, MODERN, Mcp
@@ -106,7 +106,7 @@ def test_arguments_within_the_limits(mcp: Mcp) -> None:
     assert received["price"] == "Price(amount=Decimal('0.10'))"
 
 
-def test_only_mcp_refuses_arguments_outside_the_limits(mcp: Mcp, mcp_cluster: LocalCluster) -> None:
+def test_mcp_and_python_refuse_arguments_outside_the_limits(mcp: Mcp, mcp_cluster: LocalCluster) -> None:
     wrong: dict[str, list[Any]] = {
         "count": [0, 10, 1.5, True],
         "ratio": [0, 1, 0.3],
@@ -122,7 +122,8 @@ def test_only_mcp_refuses_arguments_outside_the_limits(mcp: Mcp, mcp_cluster: Lo
         for name, values in wrong.items():
             for value in values:
                 assert name in mcp.failure("typed", **{name: value}), value
-                assert name in client.call_with("typed", {name: value}).value
+                with pytest.raises(errors.ToolError, match=f"argument {name}"):
+                    client.call_with("typed", {name: value})
     # Some models must name all parameters, and send null for those that they do not want to set.
     assert mcp.value("typed", count=None)["count"] == "1"
     assert "colour" in mcp.failure("typed", colour=1)

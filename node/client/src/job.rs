@@ -33,7 +33,8 @@ pub use self::pauses::Pauses;
 pub use self::request::JobRequest;
 use self::request::millis;
 pub use self::risks::{
-    RISKY_CHILD, WAITS_FOR_REPEATABLE_CODE, describe_risks, refuses_retry, risky_retry_refusal,
+    RISKY_CHILD, WAITS_FOR_NEWER_WORKER, WAITS_FOR_REPEATABLE_CODE, describe_risks, refuses_retry,
+    risky_retry_refusal,
 };
 pub use self::status::Job;
 use crate::call::rpc;

@@ -68,7 +68,8 @@ pub use export::Moment;
 pub use job::{
     Attention, BulkAction, BulkOrder, EndedAs, Job, JobFilter, JobId, JobPage, JobQuery,
     JobRequest, JobState, JobTotals, Pauses, RISKY_CHILD, Schedules, ToolTotal,
-    WAITS_FOR_REPEATABLE_CODE, describe_risks, refuses_retry, risky_retry_refusal,
+    WAITS_FOR_NEWER_WORKER, WAITS_FOR_REPEATABLE_CODE, describe_risks, refuses_retry,
+    risky_retry_refusal,
 };
 pub use json::{any_to_json, argument_from_text};
 pub use optimization::{Lock, Optimization, Optimizing, Stopped};

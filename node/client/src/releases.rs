@@ -48,6 +48,9 @@ snakepit_machine::text_enum! {
         NotChecked = "not_checked",
         /// It is past a new call of `changed`, and takes the new path because both fit. This adds to any other effect.
         NewPath = "new_path",
+        /// It began under earlier rules and gets JSON from steps, from which new jobs may get other types. This adds to any
+        /// other effect.
+        NewTypes = "new_types",
     }
 }
 

@@ -40,4 +40,5 @@ pub mod state;
 pub mod verify;
 pub mod writes;
 
+pub use payload::values::inflated_start;
 pub use payload::{list_change_text, value_json};

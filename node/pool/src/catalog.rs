@@ -62,7 +62,8 @@ pub trait PoolView {
 /// A tool in those workers of a pool that have the same code.
 #[derive(Clone, Copy, Debug)]
 pub struct ToolVersion<'a> {
-    /// A digest of their specs and of `code`, which is the same on all nodes.
+    /// A digest of their specs and of `code`, which is the same on all nodes of a release. See also
+    /// [`is_earlier_version`](crate::is_earlier_version).
     pub id: u64,
     /// The code identity of external workers. Empty for a node's own, and if it is unknown.
     pub code: &'a str,

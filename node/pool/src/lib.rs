@@ -85,7 +85,7 @@ pub use settings::{Affinity, Concurrency, Journal, PoolSettings, STOP_GRACE_DEFA
 pub use settings_struct::out_of_range;
 #[cfg(feature = "model")]
 pub use state::model::node as model;
-pub use state::{FIRST_EMPTYING, issuer_of_token};
+pub use state::{FIRST_EMPTYING, is_earlier_version, issuer_of_token};
 pub use status::{Busy, Control};
 pub use stream::messages::PROTOCOL;
 pub use stream::outgoing::Outgoing;

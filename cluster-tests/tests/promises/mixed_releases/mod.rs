@@ -8,6 +8,7 @@ mod consensus;
 mod external_workers;
 mod old_members;
 mod safe_defaults;
+mod step_values;
 mod workflows;
 
 use std::fs;

@@ -6,7 +6,7 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
-use snakepit_client::{JobRequest, Registration};
+use snakepit_client::{JobId, JobRequest, Registration, WAITS_FOR_NEWER_WORKER};
 use snakepit_cluster_tests::command::printed;
 use snakepit_cluster_tests::tools::{Lines, WORKERS};
 use snakepit_cluster_tests::{Cluster, Spec, eventually, within};
@@ -18,8 +18,8 @@ use super::{Release, lead};
 /// Longer than the wait for the next run of a cron job.
 const NEXT_RUN: Duration = Duration::from_secs(120);
 
-/// `pay` logs `NAME RELEASE OWNER KEY`, where the owner of the idempotency key is the job or the step. Its step never finishes
-/// on the previous release.
+/// `pay` logs `NAME RELEASE OWNER KEY`, where the owner of the idempotency key is the job or the step. Its step finishes only
+/// in the release `new`.
 const TOOLS: &str = r#"
 import os
 from snakepit import RetryLater, current_job, durable, step
@@ -29,7 +29,7 @@ def charge(path: str, name: str, job_key: str) -> None:
     key, release = current_job().idempotency_key, os.environ["RELEASE"]
     with open(path, "a") as file:
         file.write(f"{name} {release} {'job' if key == job_key else 'step'} {key}\n")
-    if release == "old":
+    if release != "new":
         raise RetryLater(1)
 
 @durable(retries=3)
@@ -51,7 +51,7 @@ struct Shop {
 }
 
 /// Killed when it is dropped.
-struct Worker(Child);
+pub(super) struct Worker(pub Child);
 
 impl Drop for Worker {
     fn drop(&mut self) {
@@ -69,7 +69,7 @@ impl Shop {
         Self { project, charges }
     }
 
-    /// `release` is `old` or `new`.
+    /// `release` is `old`, or else a name for today's.
     fn start_worker(&self, release: &str, arguments: &[&str], endpoints: &str) -> Worker {
         let programs = match release {
             "old" => Release::previous(),
@@ -121,7 +121,7 @@ impl Shop {
     }
 }
 
-async fn start_previous(spec: Spec) -> Cluster {
+pub(super) async fn start_previous(spec: Spec) -> Cluster {
     let mut cluster = Cluster::prepare(spec);
     for id in cluster.ids() {
         cluster.node(id).program = Some(Release::previous().program);
@@ -131,14 +131,14 @@ async fn start_previous(spec: Spec) -> Cluster {
     cluster
 }
 
-async fn upgrade(cluster: &mut Cluster, id: u64) {
+pub(super) async fn upgrade(cluster: &mut Cluster, id: u64) {
     assert!(cluster.node(id).stop().success());
     cluster.node(id).program = Some(Release::current().program);
     cluster.restart(&[id]).await;
 }
 
 /// A version is in use from the first command that it decides, so this keeps writing.
-async fn wait_for_safe_defaults(cluster: &Cluster) {
+pub(super) async fn wait_for_safe_defaults(cluster: &Cluster) {
     eventually("version 18 is in use", || async {
         cluster.succeed(&["session", "create"]);
         let statuses = cluster.statuses().await?;
@@ -195,6 +195,66 @@ async fn a_step_keeps_its_key_if_its_fleet_is_upgraded_after_the_nodes() {
         (owner == "step").then_some(()).ok_or(owner)
     })
     .await;
+}
+
+/// Waits until exactly this many external workers are connected.
+async fn wait_for_workers(cluster: &Cluster, count: usize) {
+    within(WORKERS, "the workers have come or gone", async || {
+        let workers = cluster.client().list_workers().await.unwrap().value;
+        (workers.len() == count).then_some(()).ok_or(workers.len())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a build of the previous release: run `scripts/test mixed_releases`"]
+async fn a_job_keeps_the_rules_of_its_first_worker_if_workers_are_rolled_back() {
+    let mut cluster = Cluster::prepare(Spec::nodes(1));
+    cluster.restart(&cluster.ids()).await;
+    wait_for_safe_defaults(&cluster).await;
+    cluster.succeed(&["session", "create", "s"]);
+    let (shop, endpoints, client) = (Shop::new(), cluster.endpoints(&[1]), cluster.client());
+    let held = shop.start_worker("held", &OFFER, &endpoints);
+    shop.submit(&cluster, 1, "begun", "").await;
+    let begun = shop.charge("begun", "held").await;
+    assert_eq!(begun.0, "step");
+    drop(held);
+    wait_for_workers(&cluster, 0).await;
+
+    // These are submitted under the new rules, but no worker has run them.
+    shop.submit(&cluster, 1, "fresh", "").await;
+    shop.submit(&cluster, 1, "retried", "").await;
+    let old = shop.start_worker("old", &OFFER, &endpoints);
+    let fresh = shop.charge("fresh", "old").await;
+    let retried = shop.charge("retried", "old").await;
+    within(WORKERS, "only the begun job waits", async || {
+        let begun = client.job_status(&JobId::new("begun", "s")).await.unwrap();
+        let fresh = client.job_status(&JobId::new("fresh", "s")).await.unwrap();
+        let is_reached = begun.reason.starts_with(WAITS_FOR_NEWER_WORKER) && fresh.attempt > 2;
+        is_reached
+            .then_some(())
+            .ok_or((begun.reason.clone(), fresh.attempt))
+    })
+    .await;
+    let found = printed(&cluster.run(&["doctor"]).0);
+    assert!(
+        found.contains("tool pay has 1 job that cannot continue"),
+        "{found}"
+    );
+    drop(old);
+    wait_for_workers(&cluster, 0).await;
+
+    let id = JobId::new("retried", "s");
+    client.cancel_job(&id).await.unwrap();
+    client.wait_for_job(&id, Some(WORKERS)).await.unwrap();
+    client.retry_job_at(&id, 0, true).await.unwrap();
+    let _new = shop.start_worker("new", &OFFER, &endpoints);
+    for (name, first) in [("begun", begun), ("fresh", fresh), ("retried", retried)] {
+        assert_eq!(shop.charge(name, "new").await, first, "{name}");
+    }
+    let charges = shop.charges.all();
+    assert!(!charges.iter().any(|it| it.starts_with("begun old")));
+    cluster.verify().await;
 }
 
 /// Through each node, runs a job and writes `false` over a text. Checks that all nodes have the expected outcomes.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use snakepit_client::{
-    Attention, Client, ClientError, Job, JobQuery, JobState, Pauses, WAITS_FOR_REPEATABLE_CODE,
+    Attention, Client, ClientError, Job, JobQuery, JobState, Pauses, WAITS_FOR_NEWER_WORKER,
+    WAITS_FOR_REPEATABLE_CODE,
 };
 use snakepit_local::check::Checks;
 use snakepit_machine::wording::{is_rate_limited, split_hint};
@@ -15,7 +16,7 @@ use super::failures::{describe_totals, warn_if_unfinished};
 
 /// Maximum number of stuck tools, and of failed cron jobs, that are named.
 const TOOLS_MAX: usize = 10;
-/// How many pages of ready jobs are searched for stranded retries, and their size.
+/// How many pages of ready jobs are searched for stranded ones, and their size.
 const PAGES_MAX: usize = 20;
 const PAGE_JOBS: u32 = 1_000;
 /// Time between two looks at the jobs. One look could come between two quick jobs, or just after a submit.
@@ -29,7 +30,8 @@ pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses)
     let count = checks.checks.len();
     failing_cron_jobs(checks, client).await;
     blocked_workflows(checks, client).await;
-    stranded_retries(checks, client).await;
+    stranded_jobs(checks, client, WAITS_FOR_REPEATABLE_CODE, "be retried").await;
+    stranded_jobs(checks, client, WAITS_FOR_NEWER_WORKER, "continue").await;
     if pauses.all {
         return;
     }
@@ -68,15 +70,15 @@ async fn blocked_workflows(checks: &mut Checks, client: &Client) {
     }
 }
 
-/// Retries that no connected code may run. The other jobs of their tools start as usual, so those don't look stuck.
-async fn stranded_retries(checks: &mut Checks, client: &Client) {
+/// Jobs that no connected worker may run, for this `reason`. The other jobs of their tools start as usual, so those don't look stuck.
+async fn stranded_jobs(checks: &mut Checks, client: &Client, reason: &str, action: &str) {
     let mut query = JobQuery::in_states(&[JobState::Ready]);
-    query.filter.reason = WAITS_FOR_REPEATABLE_CODE.into();
+    query.filter.reason = reason.into();
     let (mut by_tool, mut token) = (BTreeMap::<String, (u64, Job)>::new(), String::new());
     for _ in 0..PAGES_MAX {
         let page = match client.find_jobs(&query, PAGE_JOBS, &token).await {
             Ok(page) => page,
-            Err(error) => return not_checked(checks, "retries", &error),
+            Err(error) => return not_checked(checks, "ready jobs", &error),
         };
         for job in page.jobs {
             by_tool.entry(job.tool.clone()).or_insert((0, job)).0 += 1;
@@ -90,7 +92,7 @@ async fn stranded_retries(checks: &mut Checks, client: &Client) {
         let (reason, hint) = split_hint(&job.reason);
         let jobs = counted(*count, "job");
         let found = format!(
-            "tool {tool} has {jobs} that cannot be retried; {} {reason}",
+            "tool {tool} has {jobs} that cannot {action}; {} {reason}",
             job.id()
         );
         checks.warn("jobs", found, hint.unwrap_or_default());

@@ -23,7 +23,7 @@ impl Coverage {
         for finding in &check.findings {
             match JobEffect::from_name(&finding.effect) {
                 // These jobs have passed, or have another finding too.
-                Some(JobEffect::NewPath) => {}
+                Some(JobEffect::NewPath | JobEffect::NewTypes) => {}
                 Some(JobEffect::NotChecked) => unchecked += finding.count,
                 _ => checked += finding.count,
             }
@@ -68,6 +68,7 @@ pub fn tell_findings(check: &JobCheck, notes: Notes) {
             Some(JobEffect::Retime) => "may wake at another time",
             Some(JobEffect::NotChecked) => "could not be checked",
             Some(JobEffect::NewPath) => "will take the new path",
+            Some(JobEffect::NewTypes) => "will get other types than new jobs",
             None => &finding.effect,
         };
         let level = if finding.is_unverified {

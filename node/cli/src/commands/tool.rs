@@ -53,7 +53,7 @@ const COLUMNS: &[Column<Offered>] = &[
     }),
     ("metadata", "metadata", |t| {
         let mut shown = t.spec.metadata.clone();
-        shown.retain(|name, _| !MARKS.contains(&name.as_str()));
+        shown.retain(|name, _| !MARKS.contains(&name.as_str()) && name != "snakepit.field_aliases");
         Cell::pairs(&shown).with_json(json!(t.spec.metadata))
     }),
     ("required variables", "required_variables", |t| {

@@ -9,6 +9,8 @@ const DESCRIBED_MAX: usize = 5;
 pub const RISKY_CHILD: &str = "risky_child";
 /// The reason of a ready job whose retry no connected version of its tool may run.
 pub const WAITS_FOR_REPEATABLE_CODE: &str = "waits for code that is safe to repeat";
+/// The reason of a ready job that has begun under rules which no connected worker of its tool knows.
+pub const WAITS_FOR_NEWER_WORKER: &str = "waits for a worker of 0.11.0 or later";
 
 /// Whether a node refuses a retry with these risks.
 pub fn refuses_retry(risks: &[RetryRisk], force: bool) -> bool {

@@ -10,7 +10,7 @@ use prost::Message as _;
 use snakepit_client::JobId;
 use snakepit_client::idempotency::{job_name, stable_hash};
 use snakepit_json::canonical;
-use snakepit_machine::{JobRow, JobRows as _, Rejection, RejectionKind};
+use snakepit_machine::{JobRow, JobRows as _, Rejection, RejectionKind, SAFE_DEFAULTS_SINCE};
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::Submit;
@@ -24,6 +24,9 @@ use crate::replica::events::event_at;
 use crate::request::{JOBS_PREFIX, RequestContext, stored_or_current};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
+
+/// Longer keys of metadata that begin with this describe the types of the arguments. Clients of 0.10.0 send none.
+const DESCRIPTIONS: &str = "dtypes:*";
 
 /// The job that runs a call.
 pub(super) struct SubmittedJob {
@@ -172,10 +175,20 @@ impl Router {
             let parts: [&[u8]; 4] = [b"request", principal.as_bytes(), id.as_bytes(), &digest];
             Ok::<_, Failure>(stable_hash(&parts))
         };
-        let text_digest_name = job_name_for(&normalized).await?;
+        let all_metadata = normalized.metadata.clone();
+        // Nodes of 0.10.0 digest all metadata, and a retry may reach one of them.
+        if self.replica.machine_version() >= SAFE_DEFAULTS_SINCE {
+            let is_description = |key: &str| key.starts_with(DESCRIPTIONS) && key != DESCRIPTIONS;
+            normalized.metadata.retain(|key, _| !is_description(key));
+        }
+        let mut former_names = vec![job_name_for(&normalized).await?];
         canonical::rewrite(normalized.parameters.values_mut());
         canonical::rewrite(normalized.parameters_if_declared.values_mut());
         let name = job_name_for(&normalized).await?;
+        if normalized.metadata != all_metadata {
+            normalized.metadata = all_metadata;
+            former_names.push(job_name_for(&normalized).await?);
+        }
         let exists = |name: String| async move {
             // If the call was accepted without a barrier, this node may not have an earlier attempt's job yet.
             if call.read_index == 0 && !session_id.is_empty() {
@@ -183,9 +196,7 @@ impl Router {
             }
             self.has_job(call, session_id, &name)
         };
-        Ok(Some(
-            stored_or_current(name, [text_digest_name], exists).await?,
-        ))
+        Ok(Some(stored_or_current(name, former_names, exists).await?))
     }
 }
 

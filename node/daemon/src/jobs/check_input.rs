@@ -3,16 +3,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use prost::Message as _;
 use snakepit_client::JobId;
+use snakepit_machine::stored::JobStepStored;
 use snakepit_machine::{JobRow, JobRows as _, OPEN_EPOCH, Payload, VERSIONS};
 use snakepit_proto::bridge::ToolSpec;
-use snakepit_proto::session::{LoadJournalResponse, Submit};
+use snakepit_proto::session::{LoadJournalResponse, PutStepRequest, Submit};
 use snakepit_proto::worker::{Call, JobAttempt, OpenJob};
 
+use super::foreign_values::split_step;
 use super::{Jobs, Parameters};
 use crate::failure::{Failure, invalid_data};
 use crate::replica::events::event_at;
+use crate::replica::sealing::{decrypt_bytes, step_aad};
 
 /// An open job, decrypted.
 pub(crate) struct CheckInput {
@@ -22,6 +26,8 @@ pub(crate) struct CheckInput {
     arguments: Submit,
     journal: LoadJournalResponse,
     steps: BTreeSet<String>,
+    /// See [`OpenJob::results`].
+    results: Vec<Bytes>,
 }
 
 impl Jobs {
@@ -32,6 +38,7 @@ impl Jobs {
         id: JobId,
         release: String,
     ) -> Result<Option<CheckInput>, Failure> {
+        let mut budget = self.replica.settings.limits.message_bytes_max / 2;
         let read = self.replica.read_view(move |state, rows| {
             let Some(row) = rows.open_job(&id.session, &id.name)? else {
                 return Ok(None);
@@ -41,19 +48,23 @@ impl Jobs {
                     invalid_data(format!("event {} has submitted no job", row.submitted)).into(),
                 );
             };
-            let mut steps = BTreeSet::new();
+            let (mut steps, mut results) = (BTreeSet::new(), Vec::new());
             let stored = rows.job_steps(&id.session, OPEN_EPOCH, &id.name)?;
             for position in stored.unwrap_or_default().values() {
                 let event = event_at(state, *position)?;
                 if let Payload::JobStepStored(step) = event.payload
                     && event.cause.code != release
                 {
-                    steps.insert(step.step);
+                    steps.insert(step.step.clone());
+                    if let Some(rest) = budget.checked_sub(step.encoded_len()) {
+                        budget = rest;
+                        results.push(step);
+                    }
                 }
             }
-            Ok(Some((row, submitted, steps)))
+            Ok(Some((row, submitted, steps, results)))
         });
-        let Some((row, submitted, steps)) = read.await? else {
+        let Some((row, submitted, steps, results)) = read.await? else {
             return Ok(None);
         };
         let journal = self.journal_for_check(&row).await?;
@@ -64,6 +75,7 @@ impl Jobs {
         let request = self
             .job_request(&row.session_id, &row.name, &submitted)
             .await?;
+        let results = self.results_for_check(&row, results).await?;
         let job = JobAttempt {
             id: row.id(),
             attempt: row.attempts + 1,
@@ -74,6 +86,7 @@ impl Jobs {
             now_ms: journal.now_ms,
             has_journal,
             safe_defaults: self.has_safe_defaults(&row).await?,
+            earlier_arguments: self.has_earlier_arguments(&row).await?,
             ..JobAttempt::default()
         };
         let call = Call {
@@ -99,7 +112,39 @@ impl Jobs {
             arguments,
             journal,
             steps,
+            results,
         }))
+    }
+
+    async fn results_for_check(
+        &self,
+        row: &JobRow,
+        steps: Vec<JobStepStored>,
+    ) -> Result<Vec<Bytes>, Failure> {
+        let context = self.replica.internal_context(&row.principal)?;
+        let key = self.replica.session_key(&context, &row.session_id).await?;
+        let mut encoded = Vec::new();
+        for step in steps {
+            let aad = step_aad(&row.session_id, &step.digest);
+            let bytes = decrypt_bytes(key.as_deref(), &aad, &step.result)?;
+            let result = match split_step(&bytes)?.1 {
+                None => {
+                    self.open_foreign_step(&row.session_id, &row.name, &bytes)
+                        .await?
+                }
+                result => result,
+            };
+            // After an erasure, no release can load the result.
+            if result.is_some() {
+                let request = PutStepRequest {
+                    result,
+                    step: step.step,
+                    ..PutStepRequest::default()
+                };
+                encoded.push(request.encode_to_vec().into());
+            }
+        }
+        Ok(encoded)
     }
 
     /// The first page of the journal, under the read rules that apply to the job itself.
@@ -161,6 +206,7 @@ impl CheckInput {
             }),
             journal: self.journal.encode_to_vec().into(),
             steps: self.steps.into_iter().collect(),
+            results: self.results,
         }
     }
 }

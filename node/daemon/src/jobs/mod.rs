@@ -36,6 +36,7 @@ mod child_retries;
 mod entry;
 mod first_submit;
 mod follow;
+mod foreign_values;
 mod keys;
 pub(crate) mod keywords;
 mod list;
@@ -65,7 +66,9 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::arguments::Parameters;
 pub(crate) use self::check_input::CheckInput;
-pub(crate) use self::first_submit::first_submit;
+pub(crate) use self::first_submit::{
+    EARLIER_TAG, first_submit, has_run_on_earlier_worker, needs_current_worker,
+};
 pub(crate) use self::follow::FollowedJob;
 pub(crate) use self::past::{job_events, row_after_event};
 pub(crate) use self::read::{job_with_reason, raised_reason};

@@ -11,7 +11,7 @@ use snakepit_storage::StateStore;
 
 use super::entry::{Entry, Kind, Outcome, take_entry};
 use crate::failure::Failure;
-use crate::jobs::preview::preview_value;
+use crate::jobs::preview::preview_result;
 use crate::replica::events::event_at;
 
 /// How much of the journal one request may read, in bytes. An entry counts as at least `ENTRY_BYTES_MIN`.
@@ -141,6 +141,5 @@ fn describe_cut(event: &Event, cut: &JobEntryRecorded) -> JobStep {
 }
 
 pub(super) fn preview(encoded: &[u8]) -> String {
-    let value = StepResult::decode(encoded).unwrap_or_default().value;
-    preview_value(&value.unwrap_or_default())
+    preview_result(&StepResult::decode(encoded).unwrap_or_default())
 }

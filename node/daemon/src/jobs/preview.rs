@@ -2,6 +2,8 @@
 
 use prost_types::Any;
 use serde_json::{Map, Value};
+use snakepit_evidence::inflated_start;
+use snakepit_proto::session::StepResult;
 use snakepit_proto::values::{any_to_json, is_packed};
 use snakepit_report::format::{cut, fits};
 
@@ -12,6 +14,14 @@ const PREVIEW_BYTES_MAX: usize = 4 * EXACT_CHARS_MAX;
 const PARSED_BYTES_MAX: usize = 32 << 10;
 /// The maximum lengths of strings and lists, tried in this order until the preview fits.
 const LIMITS: [(usize, usize); 3] = [(600, 20), (150, 8), (40, 3)];
+
+/// Of a compressed result, only as much is inflated as a preview can use.
+pub(super) fn preview_result(result: &StepResult) -> String {
+    match inflated_start(result, PARSED_BYTES_MAX + 1) {
+        Some(json) => preview_json(&json),
+        None => result.value.as_ref().map(preview_value).unwrap_or_default(),
+    }
+}
 
 /// A packed wrapper is converted first, because its bytes may look like the JSON of another value.
 pub(super) fn preview_value(any: &Any) -> String {

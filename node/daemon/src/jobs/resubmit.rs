@@ -16,6 +16,7 @@ use snakepit_schedule::{cron, current_tool, is_scheduled};
 use snakepit_storage::{StateStore, StateView};
 
 use super::Jobs;
+use super::first_submit::retry_marks;
 use super::outline::{Outline, entry_at, journal_positions};
 use super::read::submit_event_at;
 use super::risks::CurrentTools;
@@ -233,15 +234,16 @@ impl Jobs {
         is_with_parent: bool,
         tools: &dyn CurrentTools,
     ) -> Result<SubmitJob, Failure> {
-        let (replica, position) = (&self.replica, job.submitted);
-        let submitted = replica
-            .read_blocking(move |state| Ok(submit_event_at(state, position)?))
-            .await?;
+        let (replica, ended) = (&self.replica, job.clone());
+        let read = replica.read_blocking(move |state| {
+            let submitted = submit_event_at(state, ended.submitted)?;
+            Ok((retry_marks(state, &ended, &submitted), submitted))
+        });
+        let (marks, submitted) = read.await?;
         let mut template = self.job_template(context, &job.session_id).await?;
         let principal = &context.origin.principal.name;
         let is_same_caller = template.user == job.user && *principal == job.principal.name;
         let digest = submit_digest(&submitted.digest);
-        let marks = snakepit_machine::retry_mark(&submitted, job.submitted);
         template.metadata.extend(marks);
         if job.serial && submitted.metadata.contains_key(SERIAL_GUESS) {
             template.metadata.insert(SERIAL_GUESS.into(), String::new());

@@ -1,16 +1,16 @@
 //! Lists the steps that a job has stored. Its rows forget them when it succeeds, and no event links to them, so this
 //! searches the session's events during each attempt.
 
-use prost::Message as _;
 use snakepit_keys::Key;
 use snakepit_machine::{Event, JOB_STEPS_MAX, JobRow, JobRows as _, JobState, Payload, stored};
 use snakepit_proto::session::{Job, JobStep, StepResult};
 use snakepit_storage::StateStore;
 
+use super::foreign_values::split_step;
 use super::job_events;
 use super::operations::add_operations;
 use super::outline::last_entry_in_log;
-use super::preview::preview_value;
+use super::preview::preview_result;
 use crate::failure::Failure;
 use crate::replica::events::{event_at, find_last_event};
 use crate::replica::sealing::{decrypt_bytes, step_aad};
@@ -90,14 +90,24 @@ fn describe(
         &step_aad(&event.session_id, &step.digest),
         &step.result,
     )?;
-    let result = StepResult::decode(&*bytes)?;
-    let value = result.value.unwrap_or_default();
-    Ok(JobStep {
+    let (sources, result) = split_step(&bytes)?;
+    let mut shown = JobStep {
         name: step.step.clone(),
         attempt,
         stored_ms: event.time_ms,
-        result: preview_value(&value),
-        result_bytes: (value.value.len() + result.binary_value.len()) as u64,
+        result_bytes: bytes.len() as u64,
+        sources,
+        position: event.position,
         ..JobStep::default()
-    })
+    };
+    if let Some(result) = result {
+        show_result(&mut shown, result);
+    }
+    Ok(shown)
+}
+
+pub(super) fn show_result(step: &mut JobStep, result: StepResult) {
+    step.result = preview_result(&result);
+    let value = result.value.unwrap_or_default();
+    step.result_bytes = (value.value.len() + result.binary_value.len()) as u64;
 }

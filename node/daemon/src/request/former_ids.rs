@@ -6,7 +6,7 @@
 //! | Stored data | Former form |
 //! |---|---|
 //! | The digest of a named job | A *text digest*, which hashes the JSON as it was sent, with or without the dtypes of arrays |
-//! | The name of a job that runs a call with a request id | Derived from a text digest |
+//! | The name of a job that runs a call with a request id | Derived from a text digest, or from one that includes the descriptions of types |
 //! | The answer to an HTTP write with an `Idempotency-Key` | Its request id has a text digest |
 //! | The start of a call with an idempotency key | The key isn't scoped to its principal, and the arguments have a text digest |
 

@@ -241,6 +241,7 @@ impl JobExecutor {
         }
         let mut request = self.load_request(row).await?;
         let safe_defaults = self.transactions.jobs.has_safe_defaults(row).await?;
+        let earlier_arguments = self.transactions.jobs.has_earlier_arguments(row).await?;
         let mut optional_arguments = std::mem::take(&mut request.parameters_if_declared);
         let tool = reservation.provider();
         let (uses_prefetch, yields) = (
@@ -281,6 +282,7 @@ impl JobExecutor {
             has_journal,
             may_wait_in_slot,
             safe_defaults,
+            earlier_arguments,
             // The previous run of this attempt isn't fenced, so its last step may still commit.
             stored_steps: u32::try_from(stored_steps)
                 .ok()

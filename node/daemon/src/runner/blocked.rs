@@ -10,10 +10,11 @@ use snakepit_machine::{
     Body, JobRow, Payload, Principal, ReleasesRow, RowKey, RowsExt as _, UnblockJob,
 };
 use snakepit_proto::hex;
-use snakepit_storage::StateStore;
+use snakepit_storage::{StateStore, StateView};
 
 use super::handover::{has_untried_code, tried_codes};
 use crate::failure::Failure;
+use crate::jobs::needs_current_worker;
 use crate::replica::events::event_at;
 use crate::tools::Catalog;
 
@@ -59,7 +60,7 @@ async fn sweep(catalog: &Arc<Catalog>, checked: u64) -> Result<(), Failure> {
             let job = job?;
             count += 1;
             if job.position.max(releases.last_ended) > checked
-                && has_other_code(&catalog, state, &releases, &job, checked == 0)?
+                && has_other_code(&catalog, state, rows, &releases, &job, checked == 0)?
             {
                 outdated.push(UnblockJob {
                     session_id: job.session_id.clone(),
@@ -83,6 +84,7 @@ async fn sweep(catalog: &Arc<Catalog>, checked: u64) -> Result<(), Failure> {
 fn has_other_code(
     catalog: &Catalog,
     state: &StateStore,
+    rows: &StateView<'_>,
     releases: &ReleasesRow,
     job: &JobRow,
     is_new_code: bool,
@@ -99,7 +101,8 @@ fn has_other_code(
     };
     let mut tried = tried_codes(job);
     tried.insert(attempt.code.clone());
-    let has_external = has_untried_code(catalog, job, &tried);
+    let needs_current = needs_current_worker(state, rows, job).unwrap_or(true);
+    let has_external = has_untried_code(catalog, job, &tried, needs_current);
     // The node has blocked it, without asking a worker.
     if attempt.code.is_empty() {
         return Ok(releases.last_ended > job.position || (has_external && is_new_code));

@@ -9,17 +9,19 @@ use std::time::Duration;
 
 use snakepit_machine::wording::suspect_group;
 use snakepit_machine::{JobEnding, JobRules, Rate};
-use snakepit_pool::{FIRST_EMPTYING, JobRoom, JobTerms, JobTool, PoolKind, Pools, Provider};
+use snakepit_pool::{
+    FIRST_EMPTYING, JobRoom, JobTerms, JobTool, PoolKind, Pools, Provider, is_earlier_version,
+};
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_raft::{PoolOffer, ReadyJob, Start, ToolOffer};
 use snakepit_schedule::cron;
 use snakepit_storage::identity::write_json;
 use tokio_util::sync::CancellationToken;
 
-use super::JobExecutor;
 use super::handover::tried_codes;
 use super::preference::Fit;
 use super::rules::{merge_rules, rate_of};
+use super::{JobExecutor, dropped_fields};
 use crate::failure::Failure;
 use crate::jobs::Parameters;
 use crate::locks::Locked as _;
@@ -122,16 +124,22 @@ impl JobExecutor {
         let own = versions.iter().find(|it| is_own(it.node, &it.pool, it.id));
         let rules = own.ok_or(Start::Skip)?.value;
         let has_others = |it: &Version<_>| !it.only_calls && it.id != job.version;
-        if row.is_retry() && !rules.repeatable {
+        let needs_current = !job.is_new()
+            && versions.iter().any(|it| is_earlier_version(it.id))
+            && (self.transactions.jobs.needs_current_worker(row).await).map_err(|_| Start::Skip)?;
+        if (row.is_retry() && !rules.repeatable)
+            || (needs_current && is_earlier_version(job.version))
+        {
             return Err(Start::Unsuited(view_of(job.version, &versions)));
         }
         if versions.iter().any(has_others) {
-            Box::pin(self.check_is_preferred(job)).await?;
+            Box::pin(self.check_is_preferred(job, needs_current)).await?;
         }
         Ok(rules)
     }
 
-    async fn check_is_preferred(&self, job: &ReadyJob) -> Result<(), Start> {
+    /// With `needs_current`, workers of 0.10.0 can't get the job.
+    async fn check_is_preferred(&self, job: &ReadyJob, needs_current: bool) -> Result<(), Start> {
         let row = &job.row;
         let read = |tool: Provider<'_>| {
             (
@@ -141,7 +149,7 @@ impl JobExecutor {
         };
         let mut versions = self.catalog.versions(&row.tool, &row.pool, read);
         let view = view_of(job.version, &versions);
-        versions.retain(Version::takes_job);
+        versions.retain(|it| it.takes_job() && !(needs_current && is_earlier_version(it.id)));
         let schemas = versions
             .iter()
             .map(|it| Some(&it.value.1.as_ref()?.input_schema_json));
@@ -151,6 +159,7 @@ impl JobExecutor {
             _ if job.is_new() => return Err(Start::Skip),
             _ => self.transactions.jobs.load_arguments(row).await.ok(),
         };
+        let values = arguments.as_ref().map(dropped_fields::values_of);
         let tried = tried_codes(row);
         let fit = |version: &Version<(bool, Option<_>)>| {
             let (is_repeatable, spec) = &version.value;
@@ -164,6 +173,8 @@ impl JobExecutor {
                 was_tried: tried.contains(&version.code)
                     || (!tried.is_empty() && version.code.is_empty()),
                 mismatches: arguments.as_ref().and_then(mismatch).is_some(),
+                dropped_fields: (spec.as_ref().zip(values.as_ref()))
+                    .map_or(0, |(spec, values)| dropped_fields::count(spec, values)),
             }
         };
         match versions.iter().find(|it| it.id == job.version).map(fit) {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use snakepit_machine::{JobRow, Suspension, is_code};
-use snakepit_pool::Provider;
+use snakepit_pool::{Provider, is_earlier_version};
 
 use super::JobExecutor;
 use super::outcome::AttemptOutcome;
@@ -41,15 +41,22 @@ fn describe(tried: &BTreeSet<String>, reason: &str) -> String {
     format!("{TRIED}{codes}: {reason}")
 }
 
-/// Whether a connected version should get a try before any of those that have had one.
-pub(super) fn has_untried_code(catalog: &Catalog, job: &JobRow, tried: &BTreeSet<String>) -> bool {
+/// Whether a connected version should get a try before any of those that have had one. With `needs_current`, workers of
+/// 0.10.0 can't get the job.
+pub(super) fn has_untried_code(
+    catalog: &Catalog,
+    job: &JobRow,
+    tried: &BTreeSet<String>,
+    needs_current: bool,
+) -> bool {
     let is_repeatable = |tool: Provider<'_>| merge_rules(&tool, &job.options).repeatable;
     let mut versions = catalog.versions(&job.tool, &job.pool, is_repeatable);
     versions.retain(|it| it.takes_job() && !it.code.is_empty());
+    versions.retain(|it| !(needs_current && is_earlier_version(it.id)));
     let fits = versions.iter().map(|it: &Version<bool>| Fit {
         is_repeatable: it.value,
         was_tried: tried.contains(&it.code),
-        mismatches: false,
+        ..Fit::default()
     });
     let is_preferred = |fit: Fit| !fit.was_tried && !fit.declines(fits.clone(), job.is_retry());
     tried.len() < TRIES_MAX && fits.clone().any(is_preferred)
@@ -71,7 +78,9 @@ impl JobExecutor {
         // A workflow may stay blocked through any number of updates.
         let mut tried = &tried_codes(job) & &self.catalog.external_codes(&job.tool, &job.pool);
         tried.insert(code.to_owned());
-        let find_other_code = || has_untried_code(&self.catalog, job, &tried);
+        let needs_current = self.transactions.jobs.needs_current_worker(job).await;
+        let needs_current = needs_current.unwrap_or(true);
+        let find_other_code = || has_untried_code(&self.catalog, job, &tried, needs_current);
         if !find_other_code() {
             // The job may have been submitted because new code has just connected to another node.
             let peers = &self.catalog.peers;

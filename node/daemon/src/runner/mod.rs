@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `claim` | Decides which jobs this node takes, with which timeout and how many retries |
 //! | `preference` | Decides which versions of a tool should run a job |
+//! | `dropped_fields` | Counts the fields of a job's arguments that a version would ignore |
 //! | `attempt` | Runs the tool once |
 //! | `slot_waits` | Lets a workflow keep its slot through short waits |
 //! | `items` | Buffers the values that a tool yields, for streaming clients |
@@ -26,6 +27,7 @@ mod attempt;
 mod blocked;
 mod claim;
 mod demand;
+mod dropped_fields;
 mod early_wake;
 mod finish;
 mod handover;
@@ -43,7 +45,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use snakepit_pool::{Pools, Provider};
+use snakepit_pool::{Pools, Provider, is_earlier_version};
 use snakepit_proto::capacity::JobCapacity;
 use snakepit_raft::{Attempt, Ending, PoolOffer, ReadyJob, Runner, Start, Stop, Workers};
 use tokio::sync::Notify;
@@ -53,6 +55,7 @@ use self::claim::{KnownTools, reservation_terms};
 pub(crate) use self::items::{DraftItem, ItemBuffers, yielded_items};
 use self::outcome::AttemptOutcome;
 use crate::dispatch::Dispatcher;
+use crate::jobs::{EARLIER_TAG, has_run_on_earlier_worker};
 use crate::replica::Replica;
 use crate::tasks;
 use crate::tools::{Catalog, view_of};
@@ -146,6 +149,13 @@ impl Workers for JobExecutor {
         let (tool, pool) = (&job.row.tool, &job.row.pool);
         self.replica.machine_version() >= snakepit_machine::SAFE_DEFAULTS_SINCE
             && !self.catalog.has_earlier_workers(tool, pool)
+    }
+
+    fn attempt_tag(&self, job: &ReadyJob) -> &'static str {
+        match is_earlier_version(job.version) || has_run_on_earlier_worker(&job.row) {
+            true => EARLIER_TAG,
+            false => "",
+        }
     }
 
     async fn capacity(&self, pool: &str, version: u64) -> JobCapacity {

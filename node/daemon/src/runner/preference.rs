@@ -12,12 +12,14 @@ pub(crate) struct Fit {
     pub(crate) was_tried: bool,
     /// Whether its parameters don't fit the arguments.
     pub(crate) mismatches: bool,
+    /// How many fields of the arguments its classes would ignore.
+    pub(crate) dropped_fields: usize,
 }
 
 impl Fit {
     /// The lower, the better. A worker's answer counts more than a prediction from its schema.
-    fn rank(self) -> (bool, bool) {
-        (self.was_tried, self.mismatches)
+    fn rank(self) -> (bool, bool, usize) {
+        (self.was_tried, self.mismatches, self.dropped_fields)
     }
 
     /// Whether it must leave the job to one of `others`, or to code that isn't connected yet.

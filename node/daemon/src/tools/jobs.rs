@@ -295,6 +295,7 @@ impl Catalog {
     /// Fills in why each ready job hasn't started, unless it already has a reason.
     pub(crate) async fn explain_ready_jobs(&self, jobs: &mut [Job]) -> Result<(), Failure> {
         self.explain_stranded_retries(jobs).await?;
+        self.explain_earlier_workers(jobs).await?;
         let mut reasons = BTreeMap::new();
         let needs_reason = |job: &&mut Job| job.is_in(JobState::Ready) && job.reason.is_empty();
         for job in jobs.iter_mut().filter(needs_reason) {

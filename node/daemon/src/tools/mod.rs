@@ -9,6 +9,7 @@
 //! | `jobs` | Checks submits against their tools, and explains why a job isn't starting |
 //! | `cluster_pools` | Runs the pools that the settings and the cluster define |
 //! | `fleets` | Shares and caches the tools of fleets |
+//! | `earlier_workers` | Explains the wait of the jobs that workers of 0.10.0 may not run |
 //! | `fleet_codes` | Remembers which versions of a fleet may be reconnecting |
 //! | `repeatable` | Decides whether a version of a tool may run a job again |
 //! | `releases` | Installs deployed code, and decides rollouts |
@@ -18,6 +19,7 @@
 
 mod catalog;
 mod cluster_pools;
+mod earlier_workers;
 mod fleet_codes;
 mod fleets;
 mod job_check;

@@ -1,7 +1,7 @@
 //! Decodes the arguments and results that events hold as bytes. Verifiers repeat this for whatever a client has sent, so
 //! the rules in docs/reference/evidence-format.md cover all bytes, and never change.
 
-use miniz_oxide::inflate::decompress_to_vec_zlib_with_limit;
+use miniz_oxide::inflate::{TINFLStatus, decompress_to_vec_zlib_with_limit};
 use prost::Message as _;
 use prost_types::Any;
 use serde_json::{Map, Value as Json, json};
@@ -135,18 +135,13 @@ fn decode(
             }
         }
         Encoding::StepResult => {
-            let mut result = StepResult::decode(bytes)?;
-            if result.binary_value.starts_with(STEP_WRITES)
-                && let Some(end) = result.binary_value.iter().position(|byte| *byte == b'\n')
-            {
-                result.binary_value = result.binary_value.slice(end + 1..);
-            }
+            let result = StepResult::decode(bytes)?;
+            let text = inflated_start(&result, INFLATED_BYTES_MAX);
+            let text = text.filter(|text| text.len() < INFLATED_BYTES_MAX);
+            let payload = without_writes(&result.binary_value);
+            let decoded = text.and_then(|text| parse_json(&text));
             let any = result.value.unwrap_or_default();
-            let decoded = inflated(&any, &result.binary_value);
-            values.insert(
-                name,
-                decoded.unwrap_or_else(|| value(&any, &result.binary_value)),
-            );
+            values.insert(name, decoded.unwrap_or_else(|| value(&any, payload)));
         }
     }
     Ok(())
@@ -215,14 +210,25 @@ pub(super) fn exported_value(any: &Any, payload: &[u8]) -> Json {
     }
 }
 
-/// Workers compress large step results that contain objects or streams.
-fn inflated(any: &Any, payload: &[u8]) -> Option<Json> {
+/// The payload of a step's result, without the line of [`STEP_WRITES`].
+fn without_writes(payload: &[u8]) -> &[u8] {
+    let line_end = || payload.iter().position(|byte| *byte == b'\n');
+    let end = payload.starts_with(STEP_WRITES).then(line_end).flatten();
+    end.map_or(payload, |end| &payload[end + 1..])
+}
+
+/// The first `bytes_max` bytes of the JSON of a step's result, if that is compressed. Workers compress large results that
+/// contain objects or streams. The description of the types may follow in the payload, as a second zlib stream.
+pub fn inflated_start(result: &StepResult, bytes_max: usize) -> Option<Vec<u8>> {
+    let any = result.value.as_ref()?;
     let kinds = [".snapshot", ".stream", ".async_stream"];
     if !any.value.is_empty() || !kinds.iter().any(|kind| any.type_url.ends_with(kind)) {
         return None;
     }
-    let text = decompress_to_vec_zlib_with_limit(payload, INFLATED_BYTES_MAX).ok()?;
-    parse_json(&text).filter(|_| text.len() < INFLATED_BYTES_MAX)
+    match decompress_to_vec_zlib_with_limit(without_writes(&result.binary_value), bytes_max) {
+        Ok(text) => Some(text),
+        Err(error) => (error.status == TINFLStatus::HasMoreOutput).then_some(error.output),
+    }
 }
 
 fn text_or_bytes(bytes: &[u8]) -> Json {

@@ -60,6 +60,7 @@ pub(crate) use self::standing::Standing;
 use self::starvation::Starvation;
 pub use self::ticket::issuer_of_token;
 pub(crate) use self::ticket::{ResultSender, Ticket, split_token};
+pub use self::tool_set::is_earlier_version;
 pub(crate) use self::tool_set::{DistinctSpecs, ToolSet};
 pub(crate) use self::worker::Worker;
 use crate::call::{CallContext, CallOutcome, CallResult, Elsewhere};

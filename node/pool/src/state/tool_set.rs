@@ -28,8 +28,9 @@ impl ToolSet {
         self.indexes.get(tool).map(|index| &self.specs[*index])
     }
 
-    /// The id of the version that has these tools and this code identity. It is never 0.
-    pub(super) fn version(&self, code: &str) -> u64 {
+    /// The id of the version that has these tools and this code identity. It is never 0. See [`is_earlier_version`] for
+    /// `is_earlier`.
+    pub(super) fn version(&self, code: &str, is_earlier: bool) -> u64 {
         let mut hasher = blake3::Hasher::new();
         for index in self.indexes.values() {
             hasher.update(&self.specs[*index].encode_length_delimited_to_vec());
@@ -39,8 +40,14 @@ impl ToolSet {
             .update(code.as_bytes())
             .finalize_xof()
             .fill(&mut bytes);
-        u64::from_le_bytes(bytes).max(1)
+        (u64::from_le_bytes(bytes) << 1).max(2) | u64::from(is_earlier)
     }
+}
+
+/// Whether the workers of the [version](crate::ToolVersion::id) with this id have a Python package before 0.11.0, which ignores
+/// a job's `safe_defaults`. The ids that nodes of 0.10.0 report don't say this.
+pub fn is_earlier_version(id: u64) -> bool {
+    id & 1 == 1
 }
 
 /// The specs of several versions, without duplicates.

@@ -5,12 +5,11 @@ use std::time::Instant;
 
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::peer::{CodeVersion, PoolCapacity};
-use snakepit_proto::versions::is_before;
 use snakepit_proto::worker as worker_proto;
 
 use crate::call::CallResult;
 use crate::job::JobRoom;
-use crate::state::{DistinctSpecs, State, Worker};
+use crate::state::{DistinctSpecs, State, Worker, is_earlier_version};
 
 impl Worker {
     /// The code identity that tells its version from others with the same specs. A node's own workers have none, because their
@@ -56,9 +55,7 @@ impl State {
 
     /// See [`PoolView::has_earlier_workers`](crate::PoolView::has_earlier_workers).
     pub(crate) fn has_earlier_workers(&self) -> bool {
-        // Other implementations have their own versions, and name no interpreter.
-        let mut hellos = self.workers.iter().map(|worker| &worker.hello);
-        hellos.any(|it| !it.python_version.is_empty() && is_before(&it.sdk_version, "0.11.0"))
+        self.workers.iter().any(|it| is_earlier_version(it.version))
     }
 
     /// Whether a version never gets jobs from this node.

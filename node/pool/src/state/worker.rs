@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use snakepit_machine::{WorkerLabel, is_code};
 use snakepit_proto::tools::ANY_TOOL;
+use snakepit_proto::versions::is_before;
 use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{Calls, Cancel, Hello};
 
@@ -217,12 +218,18 @@ impl Worker {
             .filter_map(|spec| Some((spec.name.clone(), label(spec.metadata.get("version")?))));
         let labels = (versioned.collect(), label(""));
         let tools = ToolSet::new(std::mem::take(&mut hello.tools));
+        // Other implementations have their own versions, and name no interpreter.
+        let is_earlier =
+            !hello.python_version.is_empty() && is_before(&hello.sdk_version, "0.11.0");
         let mut worker = Self {
             id,
             kind,
             labels,
             connection,
-            version: tools.version(if kind.is_external() { &hello.code } else { "" }),
+            version: tools.version(
+                if kind.is_external() { &hello.code } else { "" },
+                is_earlier,
+            ),
             tools: Arc::new(tools),
             slots: 0,
             credits: 0,

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 
 from snakepit._proto.session_v1_pb2 import Submit
 from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ExecuteToolResponse
-from snakepit._tools import _origins
 from snakepit._transport import _trace_context
+from snakepit._values._argument_types import DTYPES_PREFIX
 from snakepit.errors import Invalid
 from snakepit.worker._jobs._items import STREAMED
 
@@ -80,7 +80,8 @@ def identity(submit: Submit) -> Submit:
     common = copy.deepcopy(submit)
     common.replace = False
     common.ClearField("parameters_if_declared")
-    for key in (_trace_context.PARENT, _trace_context.STATE, _origins.KEY, STREAMED):
+    types = [key for key in common.metadata if key.startswith(DTYPES_PREFIX)]
+    for key in (_trace_context.PARENT, _trace_context.STATE, STREAMED, *types):
         common.metadata.pop(key, None)
     for value in common.parameters.values():
         if value.type_url.endswith((".map", ".list")):

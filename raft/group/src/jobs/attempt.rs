@@ -79,7 +79,8 @@ impl<W: Workers> Attempts<W> {
     pub(super) fn new_attempt(&self, job: ReadyJob, mut rules: JobRules) -> (Attempt, Hold) {
         let timeout_ms = self.liveness.node_timeout.as_millis();
         rules.node_timeout_ms = u64::try_from(timeout_ms).unwrap_or(u64::MAX);
-        let unique = runtime::new_uuid(self.group.now_ms()).to_string();
+        let uuid = runtime::new_uuid(self.group.now_ms());
+        let unique = format!("{}{uuid}", self.workers.attempt_tag(&job));
         let call_id = attempt_id(self.group.node, &unique);
         let lease_end = Instant::now() + self.liveness.lease();
         let hold = self.group.index.hold(call_id.clone(), lease_end);

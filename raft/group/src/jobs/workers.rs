@@ -30,6 +30,11 @@ pub trait Workers: Send + Sync + 'static {
         false
     }
 
+    /// What precedes the UUID in the id of the job's next attempt. The job's row keeps that id until the attempt after it.
+    fn attempt_tag(&self, _job: &ReadyJob) -> &'static str {
+        ""
+    }
+
     /// Wait until a version of a pool can take more jobs. The runner also asks again several times a second.
     fn capacity(&self, pool: &str, version: u64) -> impl Future<Output = JobCapacity> + Send;
 
@@ -148,7 +153,7 @@ pub enum Start {
 pub struct Attempt {
     /// The job, with its row after the claim.
     pub job: ReadyJob,
-    /// The id of its call: `job:NODE:UUID`.
+    /// The id of its call: `job:NODE:UUID`, with any [tag](Workers::attempt_tag) before the UUID.
     pub call_id: String,
     /// The rules of the claim.
     pub rules: JobRules,

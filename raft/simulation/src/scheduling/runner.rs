@@ -66,6 +66,7 @@ impl Job {
             is_repeatable: !self.raises || code == Code::New,
             was_tried: self.tried.contains(&code),
             mismatches: self.is_predictable && self.needs.is_some_and(|it| it != code),
+            dropped_fields: 0,
         }
     }
 

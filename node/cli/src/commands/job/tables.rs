@@ -14,8 +14,8 @@ use crate::{Context, Result};
 
 /// Maximum length of a reason in a list that is not wide.
 const REASON_CHARS: usize = 70;
-/// The metadata in which a typed Python call names its function. It is no option of the user's.
-const ORIGIN_KEY: &str = "dtypes:*";
+/// The Python client's own metadata, which describes the types of the arguments, begins with this.
+const TYPES_PREFIX: &str = "dtypes:*";
 
 const COLUMNS: &[Column<Job>] = &[
     ("job", "id", |j| Cell::text(j.id().to_string())),
@@ -306,7 +306,9 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
     let output = job.result.as_ref().map(|it| (&*it.stdout, &*it.stderr));
     let (stdout, stderr) = output.unwrap_or_default();
     let mut submit = job.submit.clone().unwrap_or_default();
-    submit.metadata.remove(ORIGIN_KEY);
+    submit
+        .metadata
+        .retain(|key, _| !key.starts_with(TYPES_PREFIX));
     let (arguments, progress) = (job.arguments()?.map(Json::from), job.progress()?);
     let (result, error) = match job.answer()? {
         Some(answer) => (answer.outcome.clone().ok(), answer.outcome.err()),

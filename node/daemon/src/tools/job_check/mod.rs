@@ -88,6 +88,9 @@ impl JobChecker {
                 return;
             }
             has_read_any = true;
+            if let Some(note) = verdicts::new_types(&verdict) {
+                findings.add(&job, &note, Severity::Note);
+            }
             if job.is_blocked && verdicts::breaks(&verdict) {
                 let verdict = verdicts::new(JobEffect::AlreadyBroken, &verdict.reason);
                 findings.add(&job, &verdict, Severity::Note);

@@ -1,7 +1,11 @@
 //! Decides what a change of the code means for a job, from the verdicts of both versions.
 
-use snakepit_client::JobEffect::{self, AlreadyBroken, NewPath, NotChecked, Repeat, Retime};
+use snakepit_client::JobEffect::{
+    self, AlreadyBroken, NewPath, NewTypes, NotChecked, Repeat, Retime,
+};
 use snakepit_proto::worker::{JobVerdict, StepSignature};
+
+use crate::jobs::arguments::format_names;
 
 pub(super) fn new(effect: JobEffect, reason: &str) -> JobVerdict {
     JobVerdict {
@@ -67,9 +71,21 @@ pub(super) fn new_path(after: &JobVerdict, before: Option<&JobVerdict>) -> Optio
     Some(new(NewPath, &reason))
 }
 
+/// The note for a job that began under earlier rules, if the same code may get other types in new jobs.
+pub(super) fn new_types(verdict: &JobVerdict) -> Option<JobVerdict> {
+    if verdict.retyped_steps.is_empty() {
+        return None;
+    }
+    let reason = format!(
+        "it began under 0.10.0 or earlier, so it reads the results of these steps from JSON, whereas new jobs get exactly what they return: {}; hint: annotate results such as enums, dates and models, and convert the columns of tables, so that all jobs get the same types",
+        format_names(&verdict.retyped_steps)
+    );
+    Some(new(NewTypes, &reason))
+}
+
 /// A `@durable` job can't be replayed safely, so this compares what goes into the keys of its stored steps.
 fn compare_steps(after: &JobVerdict, before: Option<&JobVerdict>) -> JobVerdict {
-    let reason = "a @durable job can't be replayed, so only the signatures of its stored steps were compared; hint: keep their arguments and result types too";
+    let reason = "a @durable job can't be replayed, so only the signatures and results of its stored steps were checked; hint: keep their arguments too";
     let mut verdict = new(NotChecked, reason);
     for (name, step) in &after.steps {
         let earlier = before.and_then(|it| it.steps.get(name));

@@ -14,7 +14,7 @@ from snakepit._proto.session_v1_pb2 import LoadJournalResponse
 from snakepit._proto.worker_v1_pb2 import JobVerdict, OpenJob
 from snakepit._transport import _methods
 from snakepit.worker._calls._invocation import Invocation
-from snakepit.worker._check import _signatures
+from snakepit.worker._check import _retyped_steps, _signatures, _stored_results
 from snakepit.worker._check._guard import EffectRefused, Guard
 from snakepit.worker._check._renamed_fields import defaulted_fields
 from snakepit.worker._execution._instances import Instances
@@ -119,14 +119,28 @@ class Checker(Runner):
                 verdict: JobVerdict = self._run_with_instance(invocation, self._interface.context(invocation))
             if not verdict.effect:
                 verdict.MergeFrom(self._check_fields(invocation))
+            if not job.call.job.safe_defaults:
+                recorded = _stored_results.of_journal(self._node.journal, self._steps)
+                verdict.retyped_steps.extend(_retyped_steps.find(recorded))
             return verdict
         if problem := self._find_rejected_argument(invocation):
             return JobVerdict(effect="fail", reason=problem)
         names = set(job.steps) - _signatures.BUILT_IN_STEPS
         if not names:
             return self._check_fields(invocation)
-        describe = functools.partial(_signatures.describe, safe_defaults=job.call.job.safe_defaults)
-        return JobVerdict(steps={name: describe(self._steps.get(name)) for name in names})
+        return self._check_steps(job, names)
+
+    def _check_steps(self, job: OpenJob, names: set[str]) -> JobVerdict:
+        """A `@durable` job can't be replayed, but its results can be loaded."""
+        results = list(_stored_results.of_durable_job(job.results, self._steps))
+        if problem := next(filter(None, map(_stored_results.find_unloadable, results)), ""):
+            return JobVerdict(effect="fail", reason=problem)
+        safe_defaults = job.call.job.safe_defaults
+        describe = functools.partial(_signatures.describe, safe_defaults=safe_defaults)
+        return JobVerdict(
+            steps={name: describe(self._steps.get(name, ())) for name in names},
+            retyped_steps=() if safe_defaults else _retyped_steps.find(results),
+        )
 
     def _check_fields(self, invocation: Invocation) -> JobVerdict:
         call, entry = invocation.call, invocation.entry
@@ -149,7 +163,8 @@ class Checker(Runner):
             self._interface.arguments(invocation.call, invocation.entry)
         except Exception as error:
             match = re.match(r"argument (\w+)", str(error))
-            subject = match[0] if match and match[1] in invocation.entry.readers else "an argument"
+            names = invocation.entry.signature.fields if invocation.entry.signature else ()
+            subject = match[0] if match and match[1] in names else "an argument"
             return (
                 f"{subject} doesn't fit its type; hint: accept the old values, and give new fields a default"
             )
@@ -168,6 +183,7 @@ class Checker(Runner):
             problem = self._find_rejected_argument(invocation) or _describe_parameters(verdict.value)
         if verdict.state == "blocked":
             reason = problem or verdict.reason.replace(NOT_DETERMINISTIC, _SAME_RELEASE_HINT)
+            reason = _stored_results.name_class(reason, verdict.value)
             return JobVerdict(effect="block", reason=_former_records.explain_block(invocation, reason))
         if verdict.state == "raised":
             reason = problem or f"the workflow raises {type(verdict.value).__name__}"

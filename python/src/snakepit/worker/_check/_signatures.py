@@ -6,6 +6,7 @@ import gc
 import hashlib
 import inspect
 import json
+from collections.abc import Sequence
 from typing import Final
 
 from snakepit._proto.worker_v1_pb2 import StepSignature
@@ -21,16 +22,21 @@ BUILT_IN_STEPS: Final = frozenset(
 ) | {_key_reads.RECORD}
 
 
-def find_steps() -> dict[str, Step]:
+def find_steps() -> dict[str, list[Step]]:
     """The steps that exist now, by name. Searching the heap spares all other workers a registry."""
     gc.unfreeze()
-    return {step.name: step for step in gc.get_objects() if type(step) is Step}
+    steps: dict[str, list[Step]] = {}
+    for step in gc.get_objects():
+        if type(step) is Step:
+            steps.setdefault(step.name, []).append(step)
+    return steps
 
 
-def describe(step: Step | None, *, safe_defaults: bool) -> StepSignature:
+def describe(namesakes: Sequence[Step], *, safe_defaults: bool) -> StepSignature:
     """What goes into a step's keys, apart from its name and the arguments that are passed."""
-    if step is None:
+    if not namesakes:
         return StepSignature()
+    step = namesakes[-1]
     parameters = signature_of(step.function).parameters.values()
     defaults = {parameter.name: _digest_default(parameter) for parameter in parameters}
     if safe_defaults and step.each_call is not False:

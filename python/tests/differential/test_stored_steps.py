@@ -53,8 +53,6 @@ def test_open_jobs_keep_the_tables_that_their_steps_returned(client: Client, rel
     session = client.session(f"tables-{release}")
     for job in map(session.job, ("job-result", "workflow-result")):
         assert job.result(WAIT_S) == [ROUNDED, release]
-        assert "warning: a table in" in job.status().reason
-        assert "column 'user'" in job.status().reason
 
 
 @pytest.mark.parametrize(
@@ -83,7 +81,7 @@ def test_a_job_keeps_the_misread_table_of_its_stored_steps(client: Client) -> No
 def test_a_workflow_blocks_on_a_step_for_a_misread_table(client: Client) -> None:
     job = client.job("workflow-misread@tables-0.9.0")
     wait_until(lambda: "blocked" in job.status().reason)
-    assert "now read exactly, which 0.9.0 and earlier didn't do: column 'user'" in job.status().reason
+    assert "now read exactly, which 0.9.0 and earlier didn't do: the column 'user'" in job.status().reason
     assert job.retry(from_step="pay", force=True).result(WAIT_S) == [str(ID), __version__]
 
 

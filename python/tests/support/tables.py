@@ -1,16 +1,16 @@
 """The paths that a table can take between a client, tools and steps."""
 
-import contextlib
-import logging
 import uuid
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from snakepit import CallOptions, Session, durable, step, testing, tool, workflow
-from snakepit._tools import _table_changes
+import attrs
+import msgspec
+import pydantic
 
-# On these, the client gets a description of the table.
+from snakepit import CallOptions, Session, durable, step, testing, tool, workflow
+
 RESULTS = (
     "call",
     "keyed call",
@@ -20,20 +20,15 @@ RESULTS = (
     "returned",
     "item of a job",
     "last item of a job",
+    "child job",
 )
-OTHERS = ("argument", "nested argument", "job argument", "step", "child job")
-
-
-@dataclass
-class Trip:
-    """A table after one path, and the warnings on its way."""
-
-    arrived: Any
-    warnings: list[str]
+ARGUMENTS = ("argument", "argument by name", "nested argument", "job argument", "child argument")
+STEPS = ("step", "step without annotation")
+CLASSES = ("dataclass", "attrs", "msgspec", "pydantic")
 
 
 class Paths:
-    """Tools that are annotated with one kind of table, on an in-memory client."""
+    """Tools that are annotated with one kind of table or array, on an in-memory client."""
 
     def __init__(self, kind: Any, *, typed_results: bool = False) -> None:
         self.table: Any = None
@@ -43,6 +38,33 @@ class Paths:
         class Report:
             title: str
             tables: dict[str, list[kind | None]]
+
+        @dataclass
+        class Checked:
+            table: kind
+
+            def __post_init__(self) -> None:
+                assert hasattr(self.table, "shape")
+
+        @attrs.define
+        class Defined:
+            table: kind
+
+        class Struct(msgspec.Struct, rename="upper"):
+            table: kind
+
+        class Model(pydantic.BaseModel, arbitrary_types_allowed=True):
+            table: kind
+
+        def echo_of(name: str, holder: Any) -> Any:
+            def echo(given: list[holder]) -> list[holder]:
+                return given
+
+            return holder, tool(name=f"echo_{name}")(echo)
+
+        self._echoes = dict(
+            zip(CLASSES, map(echo_of, CLASSES, (Checked, Defined, Struct, Model)), strict=True)
+        )
 
         @tool
         def give() -> kind:
@@ -77,16 +99,25 @@ class Paths:
         def load() -> kind:
             return self.table
 
+        @step
+        def load_plain():  # type: ignore[no-untyped-def]
+            return self.table
+
         @workflow
-        def use_step() -> None:
-            self._seen.append(load())
+        def use_step(is_annotated: bool) -> None:
+            self._seen.append(load() if is_annotated else load_plain())
+
+        @workflow
+        def pass_to_child(session: Session) -> None:
+            session.submit(take, table=load()).result()
 
         @workflow
         def use_child(session: Session) -> None:
             self._seen.append(session.submit(give).result())
 
         tools: list[Any] = [give, give_nested, give_items, give_serially, give_finally, take, take_nested]
-        client: Any = testing.connect([*tools, use_step, use_child], typed_results=typed_results)
+        tools += [use_step, use_child, pass_to_child, *(echo for _, echo in self._echoes.values())]
+        client: Any = testing.connect(tools, typed_results=typed_results)
         self.client = client
 
         def seen(_: object) -> Any:
@@ -124,30 +155,24 @@ class Paths:
             "nested argument": lambda: seen(client.call(take_nested, tables=[self.table])),
             "job argument": lambda: seen(client.submit(take, table=self.table).result()),
             "item of a job": item_of_job,
-            "step": lambda: seen(client.submit(use_step).result()),
+            "argument by name": lambda: seen(client.call("take", table=self.table)),
+            "child argument": lambda: seen(new_session().submit(pass_to_child).result()),
+            "step": lambda: seen(client.submit(use_step, is_annotated=True).result()),
+            "step without annotation": lambda: seen(client.submit(use_step, is_annotated=False).result()),
             "child job": lambda: seen(new_session().submit(use_child).result()),
         }
 
-    def send(self, path: str, table: Any) -> Trip:
+    def send(self, path: str, table: Any) -> Any:
+        """What arrives at the end of a path. With one of `CLASSES`, the table goes to a tool and back."""
         self.table = table
-        with table_warnings() as warnings:
-            return Trip(self._paths[path](), warnings)
-
-
-@contextlib.contextmanager
-def table_warnings() -> Iterator[list[str]]:
-    """Collect the warnings about tables, including those that this process has logged before."""
-    _table_changes._log.cache_clear()
-    warnings: list[str] = []
-
-    def collect(record: logging.LogRecord) -> bool:
-        if "Parquet" in record.getMessage():
-            warnings.append(record.getMessage())
-        return True
-
-    logger = logging.getLogger("snakepit.worker")
-    logger.addFilter(collect)
-    try:
-        yield warnings
-    finally:
-        logger.removeFilter(collect)
+        if path not in CLASSES:
+            return self._paths[path]()
+        holder, echo = self._echoes[path]
+        given = [holder(table=table)]
+        # Only the result of a call can have markers for arrays.
+        [called], [stored] = (
+            self.client.call(echo, given=given).value,
+            self.client.submit(echo, given=given).result(),
+        )
+        assert repr(called.table) == repr(stored.table)
+        return called.table

@@ -2,7 +2,9 @@
 
 from collections.abc import Generator
 
+import numpy as np
 import pandas as pd
+import polars as pl
 
 from snakepit import tool
 
@@ -15,6 +17,11 @@ def score(rows: pd.DataFrame) -> pd.Series:
 @tool
 def echo(rows: pd.DataFrame) -> pd.DataFrame:
     return rows
+
+
+@tool
+def echo_parts(parts: tuple[pl.DataFrame, np.ndarray]) -> tuple[pl.DataFrame, np.ndarray]:
+    return parts
 
 
 @tool

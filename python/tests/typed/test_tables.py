@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import numpy as np
 import pandas as pd
+import polars as pl
+from polars.testing import assert_frame_equal
 
 from snakepit import CallOptions
 from tests.support.real_nodes import local_cluster
@@ -26,3 +29,10 @@ def test_tables_return_from_a_node_unchanged() -> None:
         of_job = session.submit(table_tools.echo, rows=rows).result(WAIT_S)
         for table in (first.value, recorded.value, item, stream.result, of_job):
             pd.testing.assert_frame_equal(table, rows)
+
+        # The nanoseconds make the description larger than the room that a stored result has beyond its value.
+        times = pl.Series("at", np.random.default_rng(1).integers(2**60, size=20_000), pl.Datetime("ns"))
+        parts = times.to_frame(), np.zeros((0, 3), "uint8")
+        frame, array = session.submit(table_tools.echo_parts, parts=parts).result(WAIT_S)
+        assert_frame_equal(frame, parts[0])
+        np.testing.assert_array_equal(array, parts[1], strict=True)

@@ -12,7 +12,6 @@ from snakepit.errors import Invalid
 from tests.support import json_tables
 from tests.support.arguments import received
 from tests.support.json_tables import ID, LAYOUTS, has_cells
-from tests.support.tables import table_warnings
 
 pytestmark = pytest.mark.filterwarnings("error")
 
@@ -80,7 +79,7 @@ def test_maps_may_have_different_and_very_large_labels() -> None:
         (pd.DataFrame, [["a", "b"], "cd"], "only some of its rows are lists"),
         (pd.DataFrame, {"schema": {"fields": []}, "data": []}, "send only its `data`"),
         (pd.Series, LAYOUTS["tight"]({"a": [1], "b": [2]}), "it has 2 columns"),
-        (pd.Index, {"a": 1}, "it is a map"),
+        (pd.Index, {"a": 1}, "expected a list, got a map"),
     ],
 )
 def test_a_layout_that_would_lose_cells_is_rejected(kind: Any, sent: Any, reason: str) -> None:
@@ -128,9 +127,7 @@ def test_models_may_contain_tables(typed_results: bool) -> None:
         return int(given.sales["id"][0])
 
     with testing.connect([report, first_id], typed_results=typed_results) as client:
-        with table_warnings() as warnings:
-            model, checked = client.call(report).value
-        assert not warnings
+        model, checked = client.call(report).value
         pd.testing.assert_frame_equal(model.sales, SALES)
         pd.testing.assert_series_equal(model.parts[1], SALES["id"])
         pd.testing.assert_frame_equal(checked.sales, SALES.assign(x=[0.5, None]))

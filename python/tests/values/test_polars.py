@@ -1,4 +1,4 @@
-"""A table of Polars arrives equal, or with a warning. An argument has its JSON's cells."""
+"""A table of Polars arrives equal on every path, or is refused. An argument has its JSON's cells."""
 
 import datetime as dt
 import os
@@ -13,14 +13,11 @@ from hypothesis import strategies as st
 from polars.testing import assert_frame_equal, assert_series_equal
 
 from snakepit._tools import _table_readers
-from snakepit.errors import Invalid
+from snakepit.errors import Invalid, WrongResult
 from tests.support import json_tables
 from tests.support.arguments import received
 from tests.support.json_tables import ID, LAYOUTS, has_cells
-from tests.support.tables import OTHERS, RESULTS, Paths
-
-# Jobs repeat the warnings that these tests take from the log.
-pytestmark = pytest.mark.filterwarnings("ignore:a table in:RuntimeWarning")
+from tests.support.tables import ARGUMENTS, CLASSES, RESULTS, STEPS, Paths
 
 SMALL = st.integers(-9, 9)
 MOMENTS = st.datetimes(dt.datetime(1950, 1, 1), dt.datetime(2100, 1, 1))
@@ -39,6 +36,13 @@ CELLS: list[tuple[Any, st.SearchStrategy[Any]]] = [
     (pl.Duration("ms"), SMALL.map(dt.timedelta)),
     (pl.Decimal(10, 2), st.decimals(-99, 99, places=2)),
     (pl.Enum(["s", "l"]), st.sampled_from("sl")),
+    (pl.Categorical, st.text(max_size=1)),
+    (pl.Null, st.none()),
+    (pl.Datetime("ns", "Europe/Berlin"), st.integers(-(2**61), 2**61)),
+    (pl.Datetime("ms"), MOMENTS),
+    (pl.Duration("ns"), st.integers(-(2**61), 2**61)),
+    (pl.List(pl.Struct({"day": pl.Date})), st.lists(st.fixed_dictionaries({"day": st.dates()}), max_size=2)),
+    (pl.List(pl.Decimal(10, 2)), st.lists(st.none() | st.decimals(-99, 99, places=2), max_size=2)),
     (pl.List(pl.Int64), st.lists(st.none() | SMALL, max_size=2)),
     (pl.Array(pl.Int8, 2), st.lists(SMALL, min_size=2, max_size=2)),
     (pl.Struct({"b": pl.Int64, "a": pl.Float64}), st.fixed_dictionaries({"b": SMALL, "a": st.floats()})),
@@ -63,26 +67,29 @@ def paths() -> Iterator[dict[Any, Paths]]:
         one.client.close()
 
 
-@pytest.mark.parametrize("path", [*RESULTS, *OTHERS])
+@pytest.mark.parametrize("path", [*RESULTS, *ARGUMENTS, *STEPS, *CLASSES])
 @settings(max_examples=15)
 @given(table=tables())
-def test_table_is_equal_or_reported(paths: dict[Any, Paths], path: str, table: Any) -> None:
-    trip = paths[type(table)].send(path, table)
-    if trip.warnings:
-        return
-    if isinstance(table, pl.Series):
-        assert_series_equal(trip.arrived, table, check_exact=True, check_names=False)
-    else:
-        assert_frame_equal(trip.arrived, table, check_exact=True)
+def test_table_is_equal(paths: dict[Any, Paths], path: str, table: Any) -> None:
+    check = assert_series_equal if isinstance(table, pl.Series) else assert_frame_equal
+    check(paths[type(table)].send(path, table), table, check_exact=True)
 
 
-@pytest.mark.parametrize("path", [*RESULTS, *OTHERS])
-def test_warning_names_only_changed_columns(paths: dict[Any, Paths], path: str) -> None:
-    frame = pl.DataFrame({"ratio": [float("nan"), None], "day": [dt.date(2026, 1, 1), None]})
-    assert not paths[pl.DataFrame].send(path, frame.drop("day")).warnings
-    trip = paths[pl.DataFrame].send(path, frame)
-    assert_frame_equal(trip.arrived, frame.cast({"day": pl.String}))
-    assert "as JSON: column 'day'; hint" in trip.warnings[0]
+@pytest.mark.parametrize("path", CLASSES)
+def test_a_table_in_a_class_is_equal_with_typed_results(path: str) -> None:
+    frame = pl.DataFrame(
+        {"ratio": [float("nan"), None], "took": [dt.timedelta(1), None], "data": [b"a", None]}
+    )
+    frames = Paths(pl.DataFrame, typed_results=True)
+    with frames.client:
+        assert_frame_equal(frames.send(path, frame), frame)
+
+
+def test_a_column_of_objects_is_refused_or_stored_as_json(paths: dict[Any, Paths]) -> None:
+    frame = pl.DataFrame([pl.Series("tags", [{"new"}], pl.Object)])
+    with pytest.raises(Invalid, match="the column 'tags' would change"):
+        paths[pl.DataFrame].send("argument", frame)
+    assert paths[pl.DataFrame].send("step", frame)["tags"].to_list() == [["new"]]
 
 
 def guessed(sent: Any) -> Any:
@@ -131,18 +138,16 @@ def test_a_column_without_a_dtype_is_rejected(usual: Any, last: Any, count: int)
             received(pl.DataFrame, LAYOUTS[layout](table))
 
 
-def test_a_result_without_a_dtype_is_reported(paths: dict[Any, Paths]) -> None:
-    trip = paths[pl.DataFrame].send("call", pd.DataFrame({"fine": [1, 2], "code": [7, "a"]}))
-    assert trip.arrived["fine"].to_list() == [1, 2]
-    [warning] = trip.warnings
-    assert "the result of give changes its values or dtypes as JSON: column 'code';" in warning
+def test_a_result_without_a_dtype_is_refused(paths: dict[Any, Paths]) -> None:
+    with pytest.raises(WrongResult, match="the column 'code' has values that no single dtype can hold"):
+        paths[pl.DataFrame].send("call", pd.DataFrame({"fine": [1, 2], "code": [7, "a"]}))
 
 
 def test_undocumented_layouts_that_were_right_stay() -> None:
     for sent in ([1, 2, 3], [], {}, {"a": 1, "b": "x"}, {"a": [1, 2], "b": 5}, [{"a": 1}, None], {"a": []}):
         assert_frame_equal(received(pl.DataFrame, sent), pl.DataFrame(sent))
     for kind in (pl.DataFrame, pl.Series):
-        with pytest.raises(Invalid, match="it is text"):
+        with pytest.raises(Invalid, match="got text"):
             received(kind, "a,b")
 
 
@@ -163,13 +168,13 @@ def test_only_row_numbers_are_dropped() -> None:
 
 @pytest.mark.parametrize("sent", [{"a": [1, 2], "b": [3, 4]}, {"0": [1, 2], "1": [3, 4]}, {"a": 1}])
 def test_a_series_leaves_columns_to_the_frame_of_its_union(sent: Any) -> None:
-    found = _table_readers.Corrections()
+    found: list[str] = []
     token = _table_readers.corrections.set(found)
     try:
         assert_frame_equal(received(pl.Series | pl.DataFrame, sent), pl.DataFrame(sent))
     finally:
         _table_readers.corrections.reset(token)
-    assert not found.parts
+    assert not found
 
 
 def test_a_job_from_0_9_keeps_its_member_of_a_union() -> None:
@@ -183,8 +188,8 @@ def test_each_library_reads_the_tables_of_the_other(paths: dict[Any, Paths], pat
     table = {"id": [ID, None] * 1500, "name": ["a", None] * 1500, "price": [10, 19.99] * 1500}
     of_pandas = pd.DataFrame(table | {"id": pd.array(table["id"], "Int64")})
     for sent in (of_pandas, of_pandas.set_axis([0] * 3000)):
-        assert has_cells(paths[pl.DataFrame].send(path, sent).arrived, table)
-    assert paths[pl.Series].send(path, of_pandas["id"]).arrived.to_list() == table["id"]
+        assert has_cells(paths[pl.DataFrame].send(path, sent), table)
+    assert paths[pl.Series].send(path, of_pandas["id"]).to_list() == table["id"]
     to_pandas = Paths(pd.DataFrame)
     with to_pandas.client:
-        assert has_cells(to_pandas.send(path, pl.DataFrame(table, strict=False)).arrived, table)
+        assert has_cells(to_pandas.send(path, pl.DataFrame(table, strict=False)), table)

@@ -1,29 +1,37 @@
-"""A table of pandas arrives equal, or with a warning."""
+"""A table of pandas arrives equal on every path, or is refused."""
 
 import base64
+import dataclasses
 import datetime as dt
 import json
 import pickle
+import random
 import zlib
 from collections.abc import Iterator
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 
+import dateutil.tz
 import numpy as np
 import pandas as pd
+import polars as pl
 import pyarrow as pa
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from snakepit import Session, durable, step, testing, tool, workflow
-from snakepit._values import _table_types
+from snakepit import testing, tool
+from snakepit._client._ops.tools import value_of
+from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolResponse
+from snakepit._tools import _descriptions
+from snakepit._tools._types import parse
+from snakepit._values import _table_types, _tool_values
+from snakepit._values._misfit import MisfitError
+from snakepit.errors import Invalid, ToolError, WrongResult
 from tests.support.json_tables import ID
-from tests.support.tables import OTHERS, RESULTS, Paths, table_warnings
-
-# Jobs repeat the warnings that these tests take from the log.
-pytestmark = pytest.mark.filterwarnings("ignore:a table in:RuntimeWarning")
+from tests.support.tables import ARGUMENTS, CLASSES, RESULTS, STEPS, Paths
 
 MOMENTS = st.datetimes(dt.datetime(1950, 1, 1), dt.datetime(2100, 1, 1))
 TEXTS = st.sampled_from(["90210", "007", "NaT", "null", "true", "2026-01-01", "1.5"]) | st.text(max_size=3)
@@ -52,18 +60,30 @@ CELLS: list[tuple[Any, st.SearchStrategy[Any]]] = [
     (object, st.none() | st.decimals(-99, 99, places=2)),
     (object, st.none() | st.integers(0, 9) | TEXTS | st.dates()),
 ]
+# These can't be labels.
+NESTED = st.recursive(
+    st.none() | st.floats() | TEXTS | st.dates() | st.uuids() | st.frozensets(st.dates(), max_size=2),
+    lambda cell: (
+        st.lists(cell, max_size=2) | st.tuples(cell, cell) | st.dictionaries(TEXTS, cell, max_size=2)
+    ),
+    max_leaves=4,
+)
+NESTED_CELLS: list[tuple[Any, st.SearchStrategy[Any]]] = [
+    (object, NESTED),
+    (pd.ArrowDtype(pa.list_(pa.date32())), st.none() | st.lists(st.none() | st.dates(), max_size=2)),
+]
 
 
-def columns(rows: int) -> st.SearchStrategy[Any]:
+def columns(rows: int, cells: list[Any] = CELLS + NESTED_CELLS) -> st.SearchStrategy[Any]:
     def column(dtype: Any, cell: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
         return st.lists(cell, min_size=rows, max_size=rows).map(lambda it: pd.Series(it, dtype=dtype))
 
-    return st.one_of([column(*pair) for pair in CELLS])
+    return st.one_of([column(*pair) for pair in cells])
 
 
 @st.composite
 def labels(draw: st.DrawFn, count: int) -> Any:
-    drawn = draw(st.lists(columns(count), max_size=2))
+    drawn = draw(st.lists(columns(count, CELLS), max_size=2))
     levels = [pd.Index(it, dtype=it.dtype, name=draw(st.none() | TEXTS)) for it in drawn]
     return pd.MultiIndex.from_arrays(levels) if len(levels) > 1 else (*levels, pd.RangeIndex(count))[0]
 
@@ -81,26 +101,23 @@ def tables(draw: st.DrawFn) -> Any:
     return frame.set_axis(draw(st.just(list("abc")[: len(cells)]) | labels(len(cells))), axis=1)
 
 
-def assert_equal(arrived: Any, table: Any, *, check_names: bool = True) -> None:
+def assert_equal(arrived: Any, table: Any) -> None:
+    assert type(arrived) is type(table)
     if isinstance(table, pd.Index):
-        pd.testing.assert_index_equal(arrived, table, exact="equiv", check_names=check_names)
+        pd.testing.assert_index_equal(arrived, table, exact=True)
         return
-    options: dict[str, Any] = {"check_exact": True, "check_index_type": "equiv"}
-    options |= {"check_names": check_names, "check_freq": check_names}
-    if table.ndim == 1:
-        pd.testing.assert_series_equal(arrived, table, **options)
-    else:
-        pd.testing.assert_frame_equal(arrived, table, check_column_type="equiv", **options)
+    check = pd.testing.assert_series_equal if table.ndim == 1 else pd.testing.assert_frame_equal
+    check(arrived, table, check_exact=False, check_index_type=True)
+    # pandas takes a tuple for a list, and its exact comparison fails for NaN in a list.
+    assert exact_cells(arrived) == exact_cells(table)
 
 
-def assert_equal_as_documented(arrived: Any, table: Any) -> None:
-    """Names and frequencies may be lost, and so may the type of an axis without labels."""
-    if isinstance(table, pd.Index):
-        table = table if len(table) or len(arrived) else arrived
-    else:
-        for n, axis in enumerate(table.axes):
-            table = table if len(axis) else table.set_axis(arrived.axes[n], axis=n)
-    assert_equal(arrived, table, check_names=False)
+def exact_cells(value: Any) -> Any:
+    if isinstance(value, pd.DataFrame | dict):
+        return [(repr(key), exact_cells(item)) for key, item in value.items()]
+    if isinstance(value, pd.Series | list | tuple):
+        return type(value), list(map(exact_cells, value))
+    return type(value), sorted(value) if isinstance(value, set | frozenset) else repr(value)
 
 
 @pytest.fixture(scope="module")
@@ -120,24 +137,11 @@ def send(paths: dict[Any, Paths], path: str, table: Any) -> Any:
     return paths[pd.Index if isinstance(table, pd.Index) else type(table)].send(path, table)
 
 
-@pytest.mark.parametrize("path", RESULTS)
+@pytest.mark.parametrize("path", [*RESULTS, *ARGUMENTS, *STEPS, *CLASSES])
 @settings(max_examples=15)
 @given(table=tables())
-def test_result_is_equal(paths: dict[Any, Paths], path: str, table: Any) -> None:
-    trip = send(paths, path, table)
-    assert_equal(trip.arrived, table)
-    assert not trip.warnings
-
-
-# An argument whose labels are categories, and no strings, makes the tool's pandas warn.
-@pytest.mark.filterwarnings("ignore:Constructing a Categorical")
-@pytest.mark.parametrize("path", OTHERS)
-@settings(max_examples=15)
-@given(table=tables())
-def test_other_table_is_equal_or_reported(paths: dict[Any, Paths], path: str, table: Any) -> None:
-    trip = send(paths, path, table)
-    if not trip.warnings:
-        assert_equal_as_documented(trip.arrived, table)
+def test_table_is_equal(paths: dict[Any, Paths], path: str, table: Any) -> None:
+    assert_equal(send(paths, path, table), table)
 
 
 TIMES = pd.to_datetime(["1900-01-01", "2026-10-25T00:30:00.123456789"], format="ISO8601")
@@ -168,8 +172,18 @@ HARD_COLUMNS: dict[str, Any] = {
     "embeddings": [np.ones(2, "float32"), np.zeros(2, "float32")],
     "arrow text": pd.array(["a", None], dtype=pd.ArrowDtype(pa.string())),
     "arrow dates": pd.array([dt.date(2026, 1, 1), None], dtype=pd.ArrowDtype(pa.date32())),
+    "paths": [Path("a"), Path("b")],
 }
-HARD_FRAMES = {name: pd.DataFrame({"x": cells}) for name, cells in HARD_COLUMNS.items()}
+ARROW = pa.table({"price": [Decimal("1.10"), None], "order": [{"days": [dt.date(2026, 1, 1)], "n": 1}, None]})
+# These can't be labels.
+HARD_CELLS: dict[str, Any] = {
+    "sets": [{"new"}, set()],
+    "NaN in lists": [[float("nan"), 1.0], []],
+    "structs of Parquet": ARROW.to_pandas()["order"],
+    "arrow decimals": ARROW.to_pandas(types_mapper=pd.ArrowDtype)["price"],
+    "arrow structs": ARROW.to_pandas(types_mapper=pd.ArrowDtype)["order"],
+}
+HARD_FRAMES = {name: pd.DataFrame({"x": cells}) for name, cells in (HARD_COLUMNS | HARD_CELLS).items()}
 HARD_FRAMES |= {
     f"{name} as labels": pd.DataFrame({"x": [1, 2]}, cells)
     for name, cells in HARD_COLUMNS.items()
@@ -185,34 +199,22 @@ HARD_FRAMES |= {
 
 @pytest.mark.parametrize("frame", HARD_FRAMES.values(), ids=HARD_FRAMES.keys())
 def test_hard_case(frames: Paths, frame: Any) -> None:
-    trip = frames.send("call", frame)
-    assert_equal(trip.arrived, frame)
-    assert not trip.warnings
-    for path in ("argument", "step"):
-        if not (trip := frames.send(path, frame)).warnings:
-            assert_equal_as_documented(trip.arrived, frame)
+    for path in ("call", "argument", "step"):
+        arrived = frames.send(path, frame)
+        assert_equal(arrived, frame)
+        assert getattr(arrived.index, "freq", None) == getattr(frame.index, "freq", None)
 
 
 VISITS = pd.DataFrame({"day": pd.to_datetime(["2026-01-01"]), "count": [3]}, ["90210"])
-# What pandas guesses from its JSON.
-FROM_JSON = pd.DataFrame({"day": ["2026-01-01T00:00:00"], "count": [3]}, [90210])
 
 
-@pytest.mark.parametrize("path", RESULTS)
+@pytest.mark.parametrize("path", [*RESULTS, *CLASSES])
 def test_result_is_equal_with_typed_results(path: str) -> None:
+    # pydantic and msgspec write these cells differently.
+    table = VISITS.assign(took=pd.to_timedelta([90], unit="s"), ratio=[np.inf], data=[b"ab"])
     frames = Paths(pd.DataFrame, typed_results=True)
     with frames.client:
-        assert_equal(frames.send(path, VISITS).arrived, VISITS)
-
-
-@pytest.mark.parametrize("path", ["nested argument", "step", "child job"])
-def test_conversion_stays_and_is_reported(frames: Paths, path: str) -> None:
-    """The digests in open journals depend on these values."""
-    trip = frames.send(path, VISITS)
-    assert_equal(trip.arrived, FROM_JSON)
-    [warning] = trip.warnings
-    assert warning.endswith("column 'day', the labels; hint: send the table as Parquet bytes")
-    assert not frames.send(path, FROM_JSON).warnings
+        assert_equal(frames.send(path, table), table)
 
 
 def test_calls_by_name_get_only_json(frames: Paths) -> None:
@@ -224,47 +226,72 @@ def test_calls_by_name_get_only_json(frames: Paths) -> None:
     assert {type(value) for value in values} == {dict}
 
 
-def test_result_without_a_description_reads_as_before(frames: Paths, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_table_types, "BYTES_MAX", 0)
-    trip = frames.send("job", VISITS)
-    assert_equal(trip.arrived, FROM_JSON)
-    assert "column 'day'" in trip.warnings[0]
+def test_a_large_description_arrives(frames: Paths) -> None:
+    generator = random.Random(1)
+    table = pd.DataFrame({"took": pd.to_timedelta([generator.getrandbits(40) for _ in range(3000)])})
+    for path in ("job", "item of a job", "argument"):
+        assert_equal(frames.send(path, table), table)
 
 
-def test_column_that_cannot_be_restored_is_reported(frames: Paths) -> None:
-    trip = frames.send("call", VISITS.assign(tags=[{"new"}]))
-    assert_equal(trip.arrived, VISITS.assign(tags=[["new"]]))
-    [warning] = trip.warnings
-    assert "the result of give changes its values or dtypes as JSON: column 'tags';" in warning
+@dataclasses.dataclass
+class Tag:
+    name: str
 
 
-def test_custom_frequency_is_reported(frames: Paths) -> None:
-    workdays = pd.offsets.CustomBusinessDay(holidays=["2026-01-02"])
+TAGGED = VISITS.assign(tag=[Tag("new")])
+
+
+@pytest.mark.parametrize("path", [*RESULTS[:-1], *ARGUMENTS[:-1]])
+def test_a_column_that_cannot_arrive_is_refused(frames: Paths, path: str) -> None:
+    kind = WrongResult if path in RESULTS else ToolError if path == "argument by name" else Invalid
+    with pytest.raises(kind, match="is a table, and the column 'tag' would change as JSON") as raised:
+        frames.send(path, TAGGED)
+    assert raised.value.maybe_done is (path in RESULTS)
+
+
+def test_only_a_receiver_that_asks_for_a_table_refuses_it(frames: Paths) -> None:
+    @tool
+    def tags(table: dict[str, Any], other: Any) -> list[Any]:
+        return [type(table).__name__, other["tag"]]
+
+    with testing.connect([tags]) as client:
+        for called in (tags, "tags"):
+            assert client.call(called, table=TAGGED, other=TAGGED).value == [
+                "dict",
+                {"90210": {"name": "new"}},
+            ]
+    frames.table = TAGGED
+    assert frames.client.submit("give").result()["tag"] == {"90210": {"name": "new"}}
+
+
+def test_a_step_has_the_json_of_cells_that_cannot_be_restored(frames: Paths) -> None:
+    assert_equal(frames.send("step", TAGGED), VISITS.assign(tag=[{"name": "new"}]))
+
+
+def test_the_utc_of_dateutil_arrives_as_utc(frames: Paths) -> None:
+    arrived = frames.send("call", pd.DataFrame({"at": TIMES.tz_localize(dateutil.tz.tzutc())}))
+    assert_equal(arrived, pd.DataFrame({"at": TIMES.tz_localize("UTC")}))
+
+
+def test_a_custom_frequency_is_dropped(frames: Paths) -> None:
+    workdays = pd.offsets.CustomBusinessDay(holidays=["2027-01-04"])
     days = pd.date_range("2026-01-01", periods=3, freq=workdays)
-    [warning] = frames.send("call", pd.DataFrame({"x": [1, 2, 3]}, days)).warnings
-    assert "the labels" in warning
-
-
-def test_argument_with_arrow_decimals_is_reported(frames: Paths) -> None:
-    prices = pa.table({"price": [Decimal("1.10")]}).to_pandas(types_mapper=pd.ArrowDtype)
-    trip = frames.send("argument", prices)
-    assert trip.arrived["price"].tolist() == ["1.10"]
-    assert "column 'price'" in trip.warnings[0]
+    arrived = frames.send("call", pd.DataFrame({"x": [1, 2, 3]}, days)).index
+    assert (arrived.equals(days), arrived.freq) == (True, None)
 
 
 def test_columns_may_have_the_names_of_the_tight_form(frames: Paths) -> None:
     frame = pd.DataFrame([range(5)], columns=["index", "columns", "data", "index_names", "column_names"])
-    assert_equal(frames.send("call", frame).arrived, frame)
+    assert_equal(frames.send("call", frame), frame)
 
 
 def test_categories_of_removed_rows_stay_in_the_worker(frames: Paths) -> None:
     orders = pd.DataFrame({"customer": pd.Categorical(["ada", "bob"])}, pd.CategoricalIndex(["a-1", "b-1"]))
-    trip = frames.send("call", orders[orders.customer == "ada"])
-    assert_equal(
-        trip.arrived, pd.DataFrame({"customer": pd.Categorical(["ada"])}, pd.CategoricalIndex(["a-1"]))
-    )
-    [warning] = trip.warnings
-    assert "column 'customer', the labels" in warning
+    filtered = orders[orders.customer == "ada"]
+    expected = pd.DataFrame({"customer": pd.Categorical(["ada"])}, pd.CategoricalIndex(["a-1"]))
+    assert_equal(frames.send("call", filtered), expected)
+    for path in ("argument", "step"):
+        assert_equal(frames.send(path, filtered), filtered)
 
 
 def test_table_under_another_annotation_reads_as_before() -> None:
@@ -280,94 +307,21 @@ def test_table_under_another_annotation_reads_as_before() -> None:
     assert (type(other), other) == (dict, {"90210": 3})
 
 
-@pytest.mark.parametrize("tables", [b"{", b"[[[9], {}]]", b"[[[], {}]]" + b" " * (20 << 20)], ids=len)
-def test_damaged_or_oversized_description_is_ignored(tables: bytes) -> None:
-    metadata = {_table_types.KEY: base64.b64encode(zlib.compress(tables)).decode()}
-    sent = _table_types.attach({"count": {"0": 3}}, metadata, "the result")
-    assert (type(sent), sent) == (dict, {"count": {"0": 3}})
-
-
-def test_warning_names_no_column_of_a_sealed_session() -> None:
-    @step
-    def load() -> pd.DataFrame:
-        return VISITS
-
-    @workflow
-    def visits(session: Session) -> None:
-        load()
-
-    with testing.connect([visits]) as client, table_warnings() as warnings:
-        client.create_session("sealed:ada", subject="ada").submit(visits).result()
-    [warning] = warnings
-    assert "column 0, the labels" in warning
-
-
-@pytest.mark.parametrize("path", ["argument", "nested argument", "step"])
-def test_multi_index_with_one_level_arrives(frames: Paths, path: str) -> None:
-    for name in ("one level of rows", "one level of columns"):
-        trip = frames.send(path, HARD_FRAMES[name])
-        assert_equal(trip.arrived, HARD_FRAMES[name])
-        assert not trip.warnings
-
-
-USERS = pd.DataFrame({"id": pd.array([ID, None]), "day": pd.to_datetime(["2027-01-04", None])})
-
-
-@step
-def load_users() -> pd.DataFrame:
-    return USERS
-
-
-@step
-def stream_users() -> Iterator[pd.DataFrame]:
-    yield USERS
-
-
-@tool
-def users() -> pd.DataFrame:
-    return USERS
-
-
-@workflow
-def waits_after_a_step(session: Session) -> None:
-    load_users()
-    session.submit(users).result()
-    load_users()
-
-
-@durable
-def runs_a_step() -> None:
-    load_users()
-
-
-@durable
-def streams_a_step() -> None:
-    list(stream_users())
-
-
 @pytest.mark.parametrize(
-    ("function", "expected"),
+    "tables",
     [
-        (waits_after_a_step, ["load_users changes", "users, which a job receives, changes"]),
-        (runs_a_step, ["load_users changes its values or dtypes as JSON: column 'id', column 'day'"]),
-        (streams_a_step, ["stream_users arrives as a dict"]),
+        b"{",
+        b"[[[9], {}]]",
+        b"[[[], {}]]",
+        b'[[[], {"type": "polars.Series", "inexact": "", "schema": [{"name": "", "dtype": ["len"]}]}]]',
     ],
 )
-def test_a_job_and_its_unit_test_show_a_changed_table(function: Any, expected: list[str]) -> None:
-    with testing.connect([function, users]) as client:
-        # The log has each warning only once per process, but every job needs it.
-        for session in map(client.create_session, "ab"):
-            with pytest.warns(RuntimeWarning, match="a table in "):
-                (job := session.submit(function)).result()
-            warnings = job.status().reason.split("warning: ")[1:]
-            assert len(warnings) == len(expected)
-            assert all(map(str.__contains__, warnings, expected)), warnings
-
-
-def test_a_step_reports_a_table_with_very_large_labels(frames: Paths) -> None:
-    trip = frames.send("step", pd.DataFrame({"x": [1]}, [8944500102198304826123]))
-    assert trip.arrived == {"x": {"8944500102198304826123": 1}}
-    assert "arrives as a dict" in trip.warnings[0]
+def test_a_damaged_description_fails_only_a_typed_call(tables: bytes) -> None:
+    metadata = {_table_types.KEY: base64.b64encode(zlib.compress(tables)).decode()}
+    response = ExecuteToolResponse(success=True, result=_tool_values.encode([3])[0], metadata=metadata)
+    assert value_of(response) == [3]
+    with pytest.raises(MisfitError):
+        _descriptions.reader(parse(pl.Series), list)(value_of(response, "tool"))
 
 
 @pytest.mark.filterwarnings("error")
@@ -376,7 +330,7 @@ def test_a_step_reports_a_table_with_very_large_labels(frames: Paths) -> None:
 def test_programs_can_work_with_a_restored_table(frames: Paths, path: str, count: int) -> None:
     kinds = ([1, 2], [0.5, None], pd.array([ID, None]), ["a", "b"])
     table = pd.DataFrame({f"c{n}": kinds[n % 4] for n in range(count)} | {"day": [dt.date(2027, 1, 4)] * 2})
-    arrived = frames.send(path, table).arrived
+    arrived = frames.send(path, table)
     arrived["total"] = arrived["c0"] + arrived["c1"]
     arrived.loc[0, "c0"] = 5
     arrived.insert(0, "first", 1)

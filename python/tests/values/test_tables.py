@@ -49,8 +49,8 @@ FRAMES = {
 
 @pytest.mark.parametrize("frame", FRAMES.values(), ids=FRAMES.keys())
 def test_tool_gets_the_same_table(frame: Any) -> None:
-    pd.testing.assert_frame_equal(received(pd.DataFrame, frame), frame, check_freq=False)
-    pd.testing.assert_frame_equal(received(pd.DataFrame | None, frame), frame, check_freq=False)
+    pd.testing.assert_frame_equal(received(pd.DataFrame, frame), frame)
+    pd.testing.assert_frame_equal(received(pd.DataFrame | None, frame), frame)
 
 
 @pytest.mark.parametrize("name", [*COLUMNS.columns, "unnamed", "grouped"])
@@ -78,7 +78,7 @@ def test_other_callers_send_maps_and_lists() -> None:
         pd.testing.assert_frame_equal(received(pd.DataFrame, value), PLAIN)
     assert received(pd.Series, [1, 2]).tolist() == [1, 2]
     assert received(pd.Index, ["a"]).tolist() == ["a"]
-    with pytest.raises(Invalid, match="argument given is not a valid DataFrame"):
+    with pytest.raises(Invalid, match=r"argument given: expected a .*, got text"):
         received(pd.DataFrame, "text")
 
 
@@ -87,7 +87,7 @@ def test_other_tools_get_maps() -> None:
     assert type(received(dict[str, dict[str, Any]], PLAIN)) is dict
 
 
-@examples_of("docs/reference/values.md", language="json")
+@examples_of("docs/reference/encoding.md", language="json")
 def test_documented_forms(examples: list[Block]) -> None:
     table, content = (json.loads(block.text.replace("iVBORw0…", "iVBORw0KGgo=")) for block in examples)
     frame = pd.concat([pd.DataFrame({"amount": [amount]}) for amount in (10, 20)])

@@ -1,120 +1,101 @@
-"""What steps store for tables, and which changes of tables a job shows."""
+"""The tables of jobs that began before 0.11.0 stay as they were, because stored steps are found by them."""
 
-import dataclasses
-import datetime as dt
-import warnings
 from typing import Any
 
+import numpy as np
 import pandas as pd
 import polars as pl
 import pydantic
 import pytest
 
 from snakepit import Session, durable, step, testing, tool, workflow
-from snakepit.worker._jobs._step_values import SNAPSHOT, StepValues
+from snakepit._running import current
+from snakepit._testing._worker import Worker
 from tests.support.json_tables import ID
-from tests.support.tables import table_warnings
+from tests.support.tables import Paths
 
-USERS = pd.DataFrame({"id": pd.array([ID, None]), "day": pd.to_datetime(["2027-01-04"] * 2)})
-PRICES = [{"price": 10}] * 100 + [{"price": 19.99}] * 100
+VISITS = pd.DataFrame({"day": pd.to_datetime(["2026-01-01"]), "id": pd.array([None], "Int64")}, ["90210"])
+GUESSED = pd.DataFrame({"day": ["2026-01-01T00:00:00"], "id": [None]}, [90210])
+
+
+def mark_jobs(monkeypatch: pytest.MonkeyPatch, *, is_earlier: bool) -> None:
+    """Give each attempt the marks that a node gives the first one of a job."""
+    run = Worker.run
+
+    def run_marked(self: Worker, request: Any, call_id: str, job: Any = None, *rest: Any) -> Any:
+        if job is not None:
+            job.safe_defaults, job.stored_steps = not is_earlier, 0
+        return run(self, request, call_id, job, *rest)
+
+    monkeypatch.setattr(Worker, "run", run_marked)
+
+
+@pytest.fixture
+def earlier(monkeypatch: pytest.MonkeyPatch) -> None:
+    mark_jobs(monkeypatch, is_earlier=True)
+
+
+def send(kind: Any, path: str, value: Any) -> Any:
+    paths = Paths(kind)
+    with paths.client:
+        return paths.send(path, value)
+
+
+@pytest.mark.usefixtures("earlier")
+@pytest.mark.parametrize("path", ["step", "child job"])
+def test_an_earlier_job_gets_the_guess_of_the_library(path: str) -> None:
+    pd.testing.assert_frame_equal(send(pd.DataFrame, path, VISITS), GUESSED)
+    assert send(pd.DataFrame, path, [{"id": ID}, {"id": None}])["id"].dtype == "float64"
+    assert send(pl.Series, path, pl.Series([1], dtype=pl.Int8)).dtype == pl.Int64
+
+
+@pytest.mark.usefixtures("earlier")
+def test_an_earlier_job_gets_only_the_types_of_an_entire_argument() -> None:
+    pd.testing.assert_frame_equal(send(pd.DataFrame, "job argument", VISITS), VISITS)
+    pd.testing.assert_frame_equal(send(pd.DataFrame, "dataclass", VISITS), GUESSED)
 
 
 class Report(pydantic.BaseModel, arbitrary_types_allowed=True):
-    users: pd.DataFrame
+    visits: pd.DataFrame
+    counts: np.ndarray
 
 
-@dataclasses.dataclass
-class Checked:
-    users: pd.DataFrame
+@pytest.mark.usefixtures("earlier")
+def test_an_earlier_job_gets_the_exact_pandas_table_in_a_model() -> None:
+    seen: list[Report] = []
 
-    def __post_init__(self) -> None:
-        assert len(self.users) == 2
+    @tool
+    def report() -> Report:
+        return Report(visits=VISITS, counts=np.ones(1, "uint8"))
 
+    @workflow
+    def parent(session: Session) -> None:
+        seen.append(session.submit(report).result())
 
-def job_warnings(path: str, kind: Any, value: Any, seen: list[Any] | None = None) -> list[str]:
-    """The warnings of a job that gets a value from a step or from a child."""
-
-    def load() -> kind:
-        return value
-
-    as_step, as_tool = (step(load), None) if path == "step" else (None, tool(load))
-
-    def use(session: Session) -> None:
-        got = as_step() if as_step else session.submit(load).result()
-        (seen if seen is not None else []).append(got)
-
-    tools: list[Any] = [durable(use)] if as_step else [workflow(use), as_tool]
-    with testing.connect(tools, typed_results=False) as client, warnings.catch_warnings():
-        warnings.simplefilter("ignore", RuntimeWarning)
-        (job := client.create_session("s").submit("use")).result()
-        return job.status().reason.split("warning: ")[1:]
+    with testing.connect([report, parent]) as client:
+        client.create_session("s").submit(parent).result()
+    pd.testing.assert_frame_equal(seen[-1].visits, VISITS)
+    assert seen[-1].counts.dtype == "int64"
 
 
-@pytest.mark.parametrize(
-    ("kind", "value"),
-    [
-        (Report, Report(users=USERS)),
-        (list[Report], [Report(users=USERS)]),
-        (Checked, Checked(USERS)),
-        (pd.DataFrame, pd.DataFrame({"x": [1]}, [2**70])),
-        (pd.DataFrame, [{"a": 1}, None]),
-        (pl.DataFrame, {"price": [10, 19.99]}),
-        (pl.Series, pd.Series([1, 2])),
-    ],
-)
-def test_a_step_stores_a_snapshot_of_what_0_9_cannot_read_as_json(kind: Any, value: Any) -> None:
-    def load() -> kind:
-        return value
+@pytest.mark.parametrize("is_earlier", [False, True])
+def test_only_an_earlier_job_stores_a_marker_for_a_corrected_table(
+    is_earlier: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mark_jobs(monkeypatch, is_earlier=is_earlier)
+    has_marker = []
 
-    stored, delivered = StepValues(load, "load", converts=True).encode(value)
-    assert stored.value.type_url == SNAPSHOT
-    assert delivered is value
+    @step
+    def pay(user: int) -> int:
+        return user
 
+    @durable
+    def pay_first(users: pd.DataFrame) -> int:
+        call: Any = current.get()
+        has_marker.append(call.steps.stored.marker is not None)
+        return pay(int(users["id"][0]))
 
-def test_a_step_with_a_model_warns_only_of_its_replay() -> None:
-    [warning] = job_warnings("step", Report, Report(users=USERS))
-    assert "load arrives as a dict" in warning
-
-
-def test_a_table_in_the_model_of_a_child_arrives_intact() -> None:
-    seen: list[Any] = []
-    assert not job_warnings("child", Report, Report(users=USERS), seen)
-    pd.testing.assert_frame_equal(seen[-1].users, USERS)
-
-
-@pytest.mark.parametrize("path", ["step", "child"])
-@pytest.mark.parametrize(
-    ("kind", "value", "column"),
-    [
-        (pl.DataFrame, PRICES, "price"),
-        (tuple[pl.DataFrame, pl.DataFrame], (pl.DataFrame({"a": [1]}), PRICES), "price"),
-        (pd.DataFrame, [{"id": ID}, {"id": None}], "id"),
-        (pd.DataFrame, pd.DataFrame({"n": pd.array([1, None]), "small": pd.array([1, 2], "int32")}), "n"),
-        (pl.DataFrame, pl.DataFrame({"day": [dt.date(2027, 1, 4)]}).group_by("day").len(), "day"),
-        (pl.DataFrame, pl.DataFrame({"days": [[dt.date(2027, 1, 4)]]}), "days"),
-    ],
-)
-def test_a_job_names_the_columns_whose_cells_change(path: str, kind: Any, value: Any, column: str) -> None:
-    [warning] = job_warnings(path, kind, value)
-    assert f"as JSON: column '{column}'; hint" in warning
-
-
-@pytest.mark.parametrize("path", ["step", "child"])
-@pytest.mark.parametrize(
-    "table",
-    [
-        USERS.iloc[:0],
-        pd.DataFrame({"a": [1]}, dtype="int32"),
-        pd.DataFrame({"a": ["x", None]}, dtype="category"),
-        pd.DataFrame({"a": [1]}, pd.Index([7], "int32")),
-        pd.Series(["x", None], dtype="string"),
-        pl.DataFrame({"a": ["x", "x"]}).group_by("a").len(),
-        pl.DataFrame(schema={"day": pl.Date}),
-        pl.Series([None], dtype=pl.Date),
-        pl.Series([{"Date": 1}], dtype=pl.Struct({"Date": pl.Int8})),
-    ],
-)
-def test_only_the_log_has_a_change_of_dtypes_that_keeps_the_cells(path: str, table: Any) -> None:
-    with table_warnings() as logged:
-        assert not job_warnings(path, type(table), table)
-    assert logged
+    with testing.connect([pay_first]) as client:
+        job = client.submit("pay_first", users={"id": [ID, None]})
+        assert job.result() == ID
+        assert has_marker == [is_earlier]

@@ -26,7 +26,7 @@ from snakepit._testing._pool import Pool
 from snakepit._tools import _django
 from snakepit._transport import _methods
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
-from snakepit._values import _nested_arrays, _table_types, _tool_errors
+from snakepit._values import _detail_texts, _table_types, _tool_errors
 from snakepit.worker._calls import _outcome
 from snakepit.worker._calls._invocation import CHUNK_CREDITS_DEFAULT, Invocation, SyncCredits
 from snakepit.worker._calls._outcome import CANCELLED
@@ -119,7 +119,7 @@ class Worker:
         metadata = {UNSAFE_REPLAY: self._unsafe_replays.pop()} if job and self._unsafe_replays else {}
         if job and (warning := early_warning(invocation, result)):
             metadata[WARNING] = warning
-        for key in (FAILED_STEP, _table_types.KEY, _nested_arrays.KEY):
+        for key in (FAILED_STEP, _table_types.KEY, _detail_texts.RESULT_KEY):
             if text := result.metadata.get(key):
                 metadata[key] = text
         return pb.ExecuteToolResponse(

@@ -8,20 +8,19 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from snakepit._tools import _table_changes, _table_json, _table_readers
+from snakepit._tools import _table_readers
 from snakepit._tools._conversion import Reader, checked, first_of, map_parts
 from snakepit._tools._table_readers import Role
 from snakepit._tools._types import Type, parse
-from snakepit._values import _encoding, _table_types
-from snakepit._values._argument_types import EACH, TypedList, TypedMap
+from snakepit._values import _table_types
+from snakepit._values._argument_types import EACH, TypedList
 from snakepit._values._arrays import DTYPES
-from snakepit._values._tables import TIGHT
 
 
 def maker_of(parsed: Type, role: Role = "argument") -> Reader | None:
     """The function that creates an array, a tensor, or a table of pandas or polars; None for other types."""
     if parsed.name in _table_types.NAMES:
-        return checked(parsed.origin, functools.partial(_table, role, parsed.name))
+        return checked(parsed.origin, functools.partial(_table_readers.read, role, parsed.name))
     make = {"numpy.ndarray": _array, "torch.Tensor": _tensor}.get(parsed.name)
     return make and checked(parsed.origin, make)
 
@@ -31,44 +30,12 @@ def has_tables(parsed: Type) -> bool:
     return any(one.name in _table_types.NAMES for one in parsed.within())
 
 
-def is_table_at(types: list[Type], sent: Any, path: _table_types.Path) -> bool:
-    """Whether one of these types has a table at a path in a value's JSON."""
-    for n in path:
-        key = list(sent)[n] if isinstance(sent, dict) else n
-        types, sent = [choice.at(key) for one in types for choice in one.choices], sent[key]
-    return any(choice.name in _table_types.NAMES for one in types for choice in one.choices)
-
-
-def check_tables(value: object, decode: Callable[[], Any], source: str, types: str = "") -> None:
-    """Warn of the tables in a value that change if they are created from its JSON, which `decode` returns.
-
-    `types` is what `_argument_types.describe` has said about the value.
-    """
-    tables = []
-    # This is only advice, and must not fail a call.
-    with contextlib.suppress(Exception):
-        tables = [(path, table) for path, table in _table_types.find(value) if not _is_plain(table)]
-    if not tables:
-        return
-    try:
-        sent = decode()
-        if types:
-            sent = TypedMap(sent) if isinstance(sent, dict) else TypedList(sent)
-            sent.types = _encoding.decode_json(types.encode())
-        for path, table in tables:
-            with _table_readers.reading(""):
-                arrived = _table("exact result", _table_types.name_of(table), _table_types.at(sent, path))
-            _table_changes.compare(table, arrived, source)
-    except Exception:
-        _table_changes.warn_of_all(source)
-
-
 def is_table_of(value: Any, sent: Any) -> bool:
-    """Whether a value is the table that is read from this JSON. Its own JSON can differ, as NaN does."""
+    """Whether a value is the table that is read from `sent`. Its own JSON can differ, as NaN does."""
     if _table_readers.is_as_before() or not (name := _table_types.name_of(value)):
         return False
-    with contextlib.suppress(Exception), _table_readers.reading(""):
-        return any(value.equals(_table(role, name, sent)) for role in ("exact result", "result"))
+    with contextlib.suppress(Exception):
+        return any(value.equals(_table_readers.read(role, name, sent)) for role in ("exact result", "result"))
     return False
 
 
@@ -196,121 +163,3 @@ def _tensor(value: Any) -> Any:
         return torch.tensor(value, dtype=getattr(torch, name, None) if name in DTYPES else None)
     except (TypeError, ValueError):
         return value  # For example, a tool can pad rows of different lengths itself.
-
-
-def _is_plain(table: Any) -> bool:
-    """Whether a table certainly survives JSON. This saves creating a large frame of numbers again."""
-    return (
-        _table_types.name_of(table) == "pandas.DataFrame"
-        and not table.empty
-        and str(table.index.dtype) == "int64"
-        and all(type(label) is str for label in table.columns)
-        and all(str(dtype) in ("int64", "float64", "bool") for dtype in table.dtypes)
-    )
-
-
-def _table(role: Role, name: str, value: Any) -> Any:
-    """Create a table. That of a typed result has a description, unless the result was stored without one."""
-    types = getattr(value, "types", None)
-    if isinstance(types, _table_types.Described):
-        return _described_table(role, name, dict(value) if isinstance(value, dict) else list(value), *types)
-    # An entire argument from pandas has its types.
-    if types and name == "pandas.Index":
-        return _labels(value, types["index_levels"])
-    if types and name.startswith("pandas") and isinstance(value, dict):
-        if name == "pandas.DataFrame":
-            return _create_typed(value, types)
-        return _create_typed(value if value.keys() == TIGHT else {None: dict(value)}, types).iloc[:, 0]
-    return _table_readers.read(role, name, value)
-
-
-def _described_table(role: Role, name: str, form: Any, described: dict[str, Any], source: str) -> Any:
-    def read(source: str) -> Any:
-        with _table_readers.reading(source):
-            return _table_readers.read(role, name, form)
-
-    if described["type"] != name:
-        return read(source)
-    if name.startswith("polars"):
-        table = read(source)
-        _table_changes.compare_dtypes(described["dtypes"], table, source)
-        return table
-    try:
-        table, changed = _table_types.restore(form, described)
-    except Exception:
-        _table_changes.warn_of_all(source)
-        return read("")
-    _table_changes.warn(table, changed, source)
-    if role != "result" or not _table_readers.is_in_job():
-        return table
-    # A job may have passed this table to a step before, whose stored result is found by its arguments.
-    as_before = read("")
-    with contextlib.suppress(Exception):
-        _table_changes.compare(table, as_before, f"{source}, which a job receives,")
-    return as_before
-
-
-def _create_typed(value: dict[Any, Any], types: dict[str, Any]) -> Any:
-    pandas = sys.modules["pandas"]
-    if value.keys() == TIGHT:
-        labels = [_hashable(label) for label in value["index"]]
-        columns = [[row[n] for row in value["data"]] for n in range(len(types["types"]))]
-    else:
-        labels = list(next(iter(value.values()), ()))
-        columns = [list(column.values()) for column in value.values()]
-    index = _labels(labels, types["index_levels"])
-    # Begin with objects, because pandas would convert whole numbers to floats if some are missing.
-    typed = [
-        _typed(pandas.Series(column, index, dtype=object), column_type)
-        for column, column_type in zip(columns, types["types"], strict=True)
-    ]
-    frame = pandas.DataFrame(dict(enumerate(typed)), index)
-    frame.columns = _labels([_hashable(label) for label in types["columns"]], types["column_levels"])
-    return frame
-
-
-def _labels(labels: list[Any], levels: list[Any]) -> Any:
-    pandas = sys.modules["pandas"]
-    names = [_hashable(name) for name, _ in levels]
-    is_multi = len(levels) > 1 or _table_json.has_one_level(labels)
-    by_level = [[label[n] for label in labels] for n in range(len(levels))] if is_multi else [labels]
-    columns = [
-        _typed(pandas.Series(column, dtype=object), level_type)
-        for column, (_, level_type) in zip(by_level, levels, strict=True)
-    ]
-    if not is_multi:
-        return pandas.Index(columns[0], name=names[0])
-    return pandas.MultiIndex.from_arrays(columns, names=names)
-
-
-def _hashable(name: Any) -> Any:
-    """A name as it was before it was sent, because tuples become lists."""
-    return tuple(name) if isinstance(name, list) else name
-
-
-def _typed(column: Any, column_type: Any) -> Any:
-    """A column of objects with its original type. It stays unchanged if a value would be lost."""
-    try:
-        typed = _converted(column, column_type)
-    # pandas can't parse the names of Arrow types with parameters, such as decimals.
-    except (TypeError, ValueError, OverflowError, NotImplementedError):
-        return column
-    is_lost = typed.isna() & ~column.isna() & (column != "NaT")
-    return column if is_lost.any() else typed
-
-
-def _converted(column: Any, column_type: Any) -> Any:
-    pandas = sys.modules["pandas"]
-    if isinstance(column_type, dict):
-        return column.astype(pandas.CategoricalDtype(column_type["categories"], column_type["ordered"]))
-    if column_type == "str":
-        # The type of text and its missing value differ between releases of pandas.
-        return column.astype(pandas.Series([""]).dtype)
-    if column_type == "bool":
-        return column.map({"true": True, "false": False, True: True, False: False}).astype(bool)
-    if column_type.startswith("datetime64"):
-        return pandas.to_datetime(column, utc="," in column_type, format="ISO8601").astype(column_type)
-    if column_type.startswith("timedelta64"):
-        seconds = column.where(column != "NaT", None).astype(float)
-        return pandas.to_timedelta(seconds, unit="s").astype(column_type)
-    return column.astype(column_type)

@@ -1,7 +1,7 @@
-"""Decides what becomes of a table that its library would misread, or that can't equal its JSON.
+"""Creates a table from JSON that has no description in `_descriptions`, as those of other languages do.
 
-An argument is corrected or rejected. A result is corrected or reported. But inside a job, a result stays as
-its library guesses it, because the job may have stored steps whose keys were computed from that guess.
+Each cell equals the JSON's, or the table is refused. Jobs that began before 0.11.0 are the exception: their
+results stay as the library guesses them, because the keys of their stored steps depend on that guess.
 """
 
 from __future__ import annotations
@@ -9,38 +9,19 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from contextvars import ContextVar
-from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
-from snakepit._running import current, workflow_body
-from snakepit._tools import _table_changes, _table_json
+from snakepit._running import current, has_safe_defaults
+from snakepit._tools import _former_tables, _table_json
+from snakepit._values import _table_types
 
-# What a table is to the code that reads it. No stored step depends on the guess for an `exact result`:
-# it is a tool's own before it is sent, or it is in a pydantic model, where tables were never guessed.
+# What a table is to a job that began before 0.11.0. No stored step depends on the guess for an
+# `exact result`: it is a tool's own before it is sent, or it is in a pydantic model.
 Role = Literal["argument", "result", "exact result"]
 
-
-@dataclass(slots=True)
-class Corrections:
-    """The parts of a job's arguments that their library would misread."""
-
-    parts: list[str] = field(default_factory=list)
-
-
-# Set while the arguments of a job are read.
-corrections: Final[ContextVar[Corrections | None]] = ContextVar("snakepit_corrections", default=None)
+# While the arguments of such a job are read, this collects the parts that their library would misread.
+corrections: Final[ContextVar[list[str] | None]] = ContextVar("snakepit_corrections", default=None)
 _is_as_before: Final = ContextVar("snakepit_tables_as_before", default=False)
-_source: Final = ContextVar("snakepit_table_source", default="a result")
-
-
-@contextlib.contextmanager
-def reading(source: str) -> Iterator[None]:
-    """Name the result that is being read, for warnings. Without a name, there are none."""
-    token = _source.set(source)
-    try:
-        yield
-    finally:
-        _source.reset(token)
 
 
 @contextlib.contextmanager
@@ -58,47 +39,56 @@ def is_as_before() -> bool:
     return _is_as_before.get()
 
 
-def is_in_job() -> bool:
-    """Whether the caller can pass what it reads to stored steps."""
-    return workflow_body.get() is not None or ((call := current.get()) is not None and call.job is not None)
-
-
 def read(role: Role, name: str, value: Any) -> Any:
     """Create the table whose class has this name. Raises ValueError, or whatever its library raises."""
-    if role == "argument":
-        return _table_json.infer(name, value) if is_as_before() else _read_argument(name, value)
-    source = _source.get()
-    try:
-        table, corrected, lossy = _table_json.read(name, value)
-    except ValueError:
-        if (table := _inferred(name, value)) is None:
-            raise
-        _table_changes.warn_of_all(source)
+    if given := _table_types.name_of(value):
+        if given != name:
+            raise ValueError(f"it is a {given}")
+        return value
+    if (table := _former_tables.read(name, value)) is not None:
         return table
-    if corrected and role == "result" and (is_as_before() or is_in_job()):
-        inferred = _table_json.infer(name, value) if is_as_before() else _inferred(name, value)
-        if inferred is not None:
-            _table_changes.warn(table, corrected, source)
-            return inferred
-    _table_changes.warn(table, lossy, source)
-    return table
+    if role != "argument" and (is_as_before() or not has_safe_defaults()):
+        return _read_earlier_result(role, name, value)
+    return _table_json.infer(name, value) if is_as_before() else _read_exactly(name, value)
 
 
-def _read_argument(name: str, value: Any) -> Any:
+def _read_exactly(name: str, value: Any) -> Any:
     found = corrections.get()
     try:
         table, corrected, lossy = _table_json.read(name, value)
     except Exception:
         # The job may have stored steps for the library's guess.
         if found is not None and _inferred(name, value) is not None:
-            found.parts.append("its layout")
+            found.append("its layout")
         raise
     if corrected and found is not None:
-        found.parts.append(_table_changes.describe(table, corrected))
+        found.append(_part(table, corrected[0]))
     if lossy:
-        subject = f"the column {table.columns[lossy[0]]!r}" if name.endswith("DataFrame") else "it"
-        raise ValueError(f"{subject} has values that no single dtype can hold, so some would change")
+        raise ValueError(
+            f"{_part(table, lossy[0])} has values that no single dtype can hold, so some would change"
+        )
     return table
+
+
+def _part(table: Any, position: int | None) -> str:
+    if position is None:
+        return "the labels"
+    # The worker's log must not have data of a sealed session, and the names of columns can be data.
+    is_named = hasattr(table, "columns") and not ((call := current.get()) is not None and call.is_sealed)
+    return f"the column {table.columns[position] if is_named else position!r}"
+
+
+def _read_earlier_result(role: Role, name: str, value: Any) -> Any:
+    try:
+        table, corrected, _ = _table_json.read(name, value)
+    except ValueError:
+        if (table := _inferred(name, value)) is None:
+            raise
+        return table
+    if not corrected or role != "result":
+        return table
+    inferred = _table_json.infer(name, value) if is_as_before() else _inferred(name, value)
+    return table if inferred is None else inferred
 
 
 def _inferred(name: str, value: Any) -> Any:

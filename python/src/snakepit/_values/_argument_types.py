@@ -1,7 +1,7 @@
 """What the forms of arguments lack: the types of tables and arrays, and the names of time zones.
 
-The client sends it as metadata of the call. A tool whose parameter is annotated with the type of the argument
-gets the same value again. Other receivers ignore the metadata.
+This metadata of a call must never change: it is part of the digests of stored jobs, and workers of 0.10.0
+read nothing else. `_tools/_descriptions.py` has the complete description of tables and arrays.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 
 
 class TypedMap(dict[str, Any]):
-    """The form of a table, and the types that belong to it."""
+    """The form of a map or table, and its description or original."""
 
     types: Any
 
 
 class TypedList(list[Any]):
-    """The form of an array of dates or of an index, and the types that belong to it."""
+    """The same for a list, an array or an index."""
 
     types: Any
 
@@ -108,7 +108,7 @@ def _dtypes(value: Any) -> Any:
         return _dtypes({field.name: getattr(value, field.name) for field in dataclasses.fields(value)})
     else:
         return None
-    if _SCALARS.issuperset(map(type, items)):
+    if all(kind in _SCALARS or hasattr(kind, "__pydantic_root_model__") for kind in set(map(type, items))):
         return None
     pairs = zip(keys, items, strict=True)
     found = {str(key): part for key, item in pairs if type(item) not in _SCALARS and (part := _dtypes(item))}

@@ -43,7 +43,8 @@ def encode_chunk(yielded: object, *, arrays: bool = False) -> tuple[bytes, bool,
 
 def parts(yielded: Any) -> tuple[Any, bool]:
     """The data of a yielded value, and whether the tool marked it as the last one."""
-    if isinstance(yielded, StreamChunk) or (hasattr(yielded, "data") and hasattr(yielded, "is_final")):
+    # The order matters, because reading `data` of an array of dates raises ValueError.
+    if isinstance(yielded, StreamChunk) or (hasattr(yielded, "is_final") and hasattr(yielded, "data")):
         return yielded.data, bool(yielded.is_final)
     return yielded, False
 

@@ -16,19 +16,21 @@ from snakepit._proto.cluster_v1_pb2 import ListToolsRequest
 from snakepit._proto.session_v1_pb2 import Submit
 from snakepit._running import has_safe_defaults
 from snakepit._stored_paths import keep_stored_path
-from snakepit._tools import _arrays, _typed_calls
+from snakepit._tools import _descriptions, _details, _typed_calls
 from snakepit._tools._conversion import Reader
 from snakepit._tools._tool import F
+from snakepit._tools._types import Type
 from snakepit._transport import _methods, _status
 from snakepit._transport._methods import A, Method, Q
 from snakepit._values import (
     _argument_types,
     _chunks,
-    _nested_arrays,
+    _detail_texts,
     _table_types,
     _tool_errors,
     _tool_values,
 )
+from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid, SessionNotFoundError, SnakepitError, ToolError
 
 # Metadata of the last chunk of a stream if the tool raised an exception.
@@ -70,7 +72,7 @@ class CallOptions:
       the pool's.
     - `pool`: run the call only in this pool.
     - `idempotent`: allow the call to run again if its worker or node fails, even if the tool isn't marked as
-      idempotent.
+      idempotent. With False, even a tool that is marked doesn't run again.
     - `idempotency_key`: deduplicate calls. A later call with the same key returns the first call's response
       instead of running again. A stream accepts it only if its tool is durable.
     - `request_id`: identifies the request in logs. It does not make retries safe, except for a durable tool,
@@ -294,8 +296,9 @@ def converting(call: Call[ToolChunk | None], convert: Reader) -> Call[ToolChunk 
         chunk = call.read(response)
         if chunk is None:
             return None
-        source = f"an item of {call.request.tool_name}"
-        return replace(chunk, value=convert(_table_types.attach(chunk.value, response.metadata, source)))
+        return replace(
+            chunk, value=convert(_descriptions.attach(chunk.value, response.metadata, is_typed=True))
+        )
 
     return replace(call, read=read)
 
@@ -345,6 +348,7 @@ def _request(
 def add_arguments(request: pb.ExecuteToolRequest | Submit, arguments: Mapping[str, Any]) -> None:
     """Encode the arguments of a call or a job."""
     known = arguments.encoded if isinstance(arguments, _typed_calls.NotedArguments) else {}
+    details = {}
     for name, value in arguments.items():
         objects: list[object] = []
         encoded, payload = known.get(name) or _tool_values.encode(
@@ -359,15 +363,33 @@ def add_arguments(request: pb.ExecuteToolRequest | Submit, arguments: Mapping[st
         may_have_arrays = objects or name in known or type(value) not in _SELF_DESCRIBING
         if may_have_arrays and (dtypes := _argument_types.dtypes_in(value)):
             request.metadata[f"{_argument_types.DTYPES_PREFIX}{name}"] = dtypes
-        if may_have_arrays:
-            tool = request.tool if isinstance(request, Submit) else request.tool_name
-            source = f"the argument {name} of {tool}" if tool else f"the argument {name}"
-            _arrays.check_tables(value, functools.partial(_tool_values.decode, encoded), source, types)
+        if may_have_arrays and has_safe_defaults():
+            details[name] = _details.describe_argument(name, value, encoded.value)
+            parsed = arguments.types.get(name) if isinstance(arguments, _typed_calls.NotedArguments) else None
+            is_wanted = (
+                _descriptions.are_wanted(parsed) if parsed else _descriptions.has_any([value, *objects])
+            )
+            if is_wanted and payload is None:
+                _add_description(request, name, value, parsed)
+    if described := {name: details[name] for name in sorted(details) if details[name]}:
+        request.metadata[_detail_texts.ARGUMENTS_KEY] = _detail_texts.to_text(described)
     if isinstance(arguments, _typed_calls.NotedArguments):
         request.metadata.update(arguments.metadata)
     if isinstance(arguments, Arguments):
         for name, value in arguments.if_declared.items():
             request.parameters_if_declared[name].CopyFrom(_tool_values.encode(value, name=name)[0])
+
+
+def _add_description(
+    request: pb.ExecuteToolRequest | Submit, name: str, value: Any, parsed: Type | None
+) -> None:
+    """Describe the tables and arrays of an argument. Raises Invalid if its type asks for an inexact table."""
+    try:
+        text = _descriptions.of_argument(value, lambda: _tool_values.decode(request.parameters[name]), parsed)
+    except MisfitError as error:
+        raise error.as_invalid(f"argument {name}") from None
+    if text:
+        request.metadata[_descriptions.ARGUMENT_PREFIX + name] = text
 
 
 def _require_type(name: str, value: object, kind: type, hint: str) -> None:
@@ -396,10 +418,7 @@ def value_of(response: pb.ExecuteToolResponse, typed_tool: str = "") -> Any:
         # A job exists even if it fails.
         raise error_of(response, is_only_attempt=response.attempts <= 1 and JOB_ID not in response.metadata)
     value = _tool_values.decode(response.result, response.binary_result or None)
-    value = _nested_arrays.restore(value, response.metadata)
-    return (
-        _table_types.attach(value, response.metadata, f"the result of {typed_tool}") if typed_tool else value
-    )
+    return _descriptions.attach(value, response.metadata, is_typed=bool(typed_tool))
 
 
 def _result(response: pb.ExecuteToolResponse, typed_tool: str = "") -> CallResult:
@@ -428,6 +447,7 @@ def _yielded(chunk: pb.ToolChunk) -> ToolChunk | None:
     if chunk.data or not chunk.is_final:
         metadata = dict(chunk.metadata)
         metadata.pop(_table_types.KEY, None)
+        metadata.pop(_detail_texts.RESULT_KEY, None)
         value = _chunks.decode_chunk(chunk.data, metadata)
         return ToolChunk(value, chunk.number, chunk.call_id, metadata)
     return None

@@ -16,16 +16,17 @@ from typing import Any, Final
 from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.worker_v1_pb2 import Call
-from snakepit._tools import _arrays, _typed_arguments
+from snakepit._tools import _arrays, _descriptions, _details
 from snakepit._tools._conversion import Reader
 from snakepit._tools._pydantic_fields import FieldReader
 from snakepit._tools._results import Results
+from snakepit._tools._types import Type
 from snakepit._values import (
     _argument_types,
     _chunks,
+    _detail_texts,
     _encoding,
     _models,
-    _nested_arrays,
     _table_types,
     _tool_values,
 )
@@ -33,7 +34,7 @@ from snakepit._values._forms import MisfitError
 from snakepit.errors import Invalid
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._host import Host
-from snakepit.worker._host._entries import Entry
+from snakepit.worker._host._entries import Entry, has_earlier_arguments
 from snakepit.worker._jobs._items import mirrors_direct_stream
 
 GROUP: Final = "snakepit.interface"
@@ -69,19 +70,18 @@ class Interface:
 
         Raises Invalid if an argument cannot be decoded or does not match its annotation.
         """
-        arguments, readers = _decode(call, entry), entry.readers
-        if _typed_arguments.KEY in call.metadata and entry.parameters is not None:
-            readers = {**readers, **entry.parameters.readers(call.metadata[_typed_arguments.KEY], readers)}
-        if not readers:
+        arguments = _decode(call, entry)
+        readers = entry.readers_for(call, arguments)
+        if not readers or entry.arguments is None:
             return arguments
-        for key in call.metadata:
-            name = key.removeprefix(_argument_types.DTYPES_PREFIX)
-            if name != key and name in readers and name in arguments and entry.signature is not None:
-                parsed, dtypes = entry.signature.fields[name].type, json.loads(call.metadata[key])
-                arguments[name] = _arrays.with_dtypes(parsed, arguments[name], dtypes)
+        keys = [key for key in call.metadata if key.startswith(_argument_types.DTYPES_PREFIX)]
+        for name in arguments.keys() & readers.keys() if keys else ():
+            arguments[name] = _with_described(call, name, entry.arguments.type_of(name), arguments[name])
         typed = _argument_types.attach(arguments, call.metadata, readers)
         arguments = convert(arguments, readers)
         _argument_types.detach(arguments, typed)
+        if _detail_texts.ARGUMENTS_KEY in call.metadata and not has_earlier_arguments(call):
+            _details.apply_to_arguments(arguments, call.metadata[_detail_texts.ARGUMENTS_KEY])
         return arguments
 
     def encoder(
@@ -98,19 +98,31 @@ class Interface:
         def encode(value: Any) -> tuple[WireAny, bytes | None]:
             if is_stream and results.hides_returned and not item:
                 value = None
+            original = value
             # A stream need not return anything.
             if value is not None or item or not (is_stream or results.is_stream):
                 value = results.apply(value, item=item)
-            if is_mirror:
-                encoded = _encode_as_in_stream(invocation, results, value, item=item)
-            else:
-                encoded = _tool_values.encode_result(value, arrays=results.typed and call.nested_arrays)
-            if results.has_tables:
+            has_markers = results.typed and call.nested_arrays and not is_mirror
+            objects: list[object] = []
+            # A direct stream has lists without typed results, and otherwise arrays at any depth.
+            is_list = is_mirror and item and not results.typed and _tool_values.raw_array(value) is not None
+            encoded = _tool_values.encode_result(
+                _encoding.simplified(value) if is_list else value,
+                arrays=has_markers,
+                hook=objects.append if is_mirror and results.typed else None,
+            )
+            invocation.table_types = ""
+            if (results.has_dtypes or objects) and encoded[1] is None:
                 decode = functools.partial(_tool_values.decode, *encoded)
-                invocation.table_types = _describe_tables(call, results, value, decode)
+                arrays = None if has_markers else _descriptions.has_any(objects)
+                invocation.table_types = _describe(call, results, value, decode, arrays=arrays)
+            if results.has_details and (
+                call.HasField("job") or _argument_types.READS_JSON not in call.metadata
+            ):
+                invocation.details = results.details(original, item=item)
             return encoded
 
-        chosen = self.encode if results.is_idle and not results.has_tables and not is_mirror else encode
+        chosen = self.encode if results.is_idle and not is_mirror else encode
         return functools.partial(_models.with_text, chosen) if _wants_text(call, results) else chosen
 
     def chunk(self, invocation: Invocation, yielded: Any) -> tuple[bytes, bool, dict[str, str]]:
@@ -126,13 +138,17 @@ class Interface:
                 chunk, arrays=results.typed and call.nested_arrays
             )
             # Only the Python client asks for nested arrays. Others would show the metadata of a chunk.
-            if results.has_tables and call.nested_arrays:
+            if results.has_dtypes and call.nested_arrays:
                 decode = functools.partial(_encoding.decode_json, encoded)
-                if types := _describe_tables(call, results, chunk.data, decode):
+                if types := _describe(
+                    call, results, chunk.data, decode, arrays=None if results.typed else False
+                ):
                     metadata[_table_types.KEY] = types
+            if results.has_details and call.nested_arrays and (details := results.details(data, item=True)):
+                metadata[_detail_texts.RESULT_KEY] = details
             return encoded, is_final, metadata
 
-        chosen = self.encode_chunk if results.is_idle and not results.has_tables else encode
+        chosen = self.encode_chunk if results.is_idle else encode
         return _models.with_text(chosen, yielded) if _wants_text(call, results) else chosen(yielded)
 
     def encode(self, value: Any) -> tuple[WireAny, bytes | None]:
@@ -171,36 +187,26 @@ def convert(arguments: dict[str, Any], readers: Mapping[str, Reader]) -> dict[st
     return arguments
 
 
-def _encode_as_in_stream(
-    invocation: Invocation, results: Results, value: Any, *, item: bool
-) -> tuple[WireAny, bytes | None]:
-    """Encode a value of a job so that its arrays arrive as they do in a direct stream."""
-    if not results.typed:
-        is_list = item and _tool_values.raw_array(value) is not None
-        return _tool_values.encode_result(_encoding.simplified(value) if is_list else value)
-    objects: list[object] = []
-    encoded = _tool_values.encode_result(value, hook=objects.append)
-    types = _nested_arrays.describe(value) if objects else ""
-    if len(types) > (_nested_arrays.ITEM_BYTES_MAX if item else _nested_arrays.RESULT_BYTES_MAX):
-        part = "an item" if item else "its result"
-        raise Invalid(
-            f"the tool {invocation.call.tool} did run, but {part} has too many arrays for a job",
-            hint="stack them into one array, or yield them in several items",
-        )
-    invocation.array_types = types
-    return encoded
+def _with_described(call: Call, name: str, parsed: Type, value: Any) -> Any:
+    """An argument with the tables and arrays that a Python client has described. Raises Invalid."""
+    if (text := call.metadata.get(_descriptions.ARGUMENT_PREFIX + name)) and not has_earlier_arguments(call):
+        try:
+            value = _descriptions.create(parsed, value, text)
+        except MisfitError as error:
+            raise error.as_invalid(f"argument {name}") from None
+    # Clients of 0.10.0 send only these dtypes, and jobs that began before 0.11.0 depend on them.
+    dtypes = call.metadata.get(_argument_types.DTYPES_PREFIX + name)
+    return _arrays.with_dtypes(parsed, value, json.loads(dtypes)) if dtypes else value
 
 
-def _describe_tables(call: Call, results: Results, value: Any, decode: Callable[[], Any]) -> str:
-    """The description of the tables in a result; empty if it has none."""
+def _describe(
+    call: Call, results: Results, value: Any, decode: Callable[[], Any], *, arrays: bool | None
+) -> str:
+    """The description of the tables and arrays in a result or item; empty if it has none."""
     # A job's result can also be read by another client than the one that submitted it.
     if _argument_types.READS_JSON in call.metadata and not call.HasField("job"):
         return ""
-    # The readers of other types, such as arrays, expect plain JSON.
-    is_wanted = functools.partial(_arrays.is_table_at, [results.item, results.result])
-    if not (types := _table_types.describe(value, decode, is_wanted)):
-        _arrays.check_tables(value, decode, f"the result of {call.tool}")
-    return types
+    return _descriptions.of_result(value, decode, [results.item, results.result], arrays=arrays)
 
 
 def _wants_text(call: Call, results: Results) -> bool:

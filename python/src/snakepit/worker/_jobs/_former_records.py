@@ -12,8 +12,8 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from snakepit._proto.session_v1_pb2 import PutStepRequest, StepResult
-from snakepit._running import warn_once
-from snakepit._tools._table_readers import Corrections, as_before, corrections
+from snakepit._running import has_safe_defaults, warn_once
+from snakepit._tools._table_readers import as_before, corrections
 from snakepit._values import _models, _tool_values
 from snakepit.errors import Invalid
 from snakepit.worker._jobs._step_values import ATTRIBUTE_FORMS, StepValues, to_json
@@ -53,25 +53,27 @@ def _dumped_form(value: Any) -> Any:
 # --- steps that were stored for a table as its library guessed it ---
 #
 # The guess changes some cells. A step is found by its arguments, and any of those may be computed from such a
-# cell. So a job that stores steps for a corrected table stores a marker first, and one that has steps without
-# the marker goes on with the table that it began with. A workflow needs no marker: it blocks if a step's
-# arguments differ.
+# cell. So a job of 0.10.0 that stores steps for a corrected table stores a marker first, and one that has
+# steps without the marker goes on with the table of 0.9.0. A workflow needs no marker: it blocks if a step's
+# arguments differ. Nor does a job with safe defaults, which can't be that old.
 
 
 def read_arguments(invocation: Invocation, convert: Callable[[], dict[str, Any]]) -> dict[str, Any]:
     """The arguments of a job, which `convert` returns. Raises Invalid."""
-    found = Corrections()
+    if has_safe_defaults():
+        return convert()
+    found: list[str] = []
     try:
         arguments = _convert(convert, found)
     except Invalid:
-        if not found.parts or not _began_with_misread_tables(invocation, found):
+        if not found or not _began_with_misread_tables(invocation, found):
             raise
     else:
-        if not found.parts or not _began_with_misread_tables(invocation, found):
+        if not found or not _began_with_misread_tables(invocation, found):
             return arguments
     subject = f"a table in the arguments of {invocation.call.tool} "
     message = (
-        f"{subject}is misread as in 0.9.0, because the job has stored steps for it: {found.parts[0]}; "
+        f"{subject}is misread as in 0.9.0, because the job has stored steps for it: {found[0]}; "
         "hint: check what the job has done"
     )
     warn_once(message)
@@ -92,7 +94,7 @@ def explain_block(invocation: Invocation, reason: str) -> str:
     )
 
 
-def _convert(convert: Callable[[], dict[str, Any]], found: Corrections) -> dict[str, Any]:
+def _convert(convert: Callable[[], dict[str, Any]], found: list[str]) -> dict[str, Any]:
     token = corrections.set(found)
     try:
         return convert()
@@ -100,11 +102,11 @@ def _convert(convert: Callable[[], dict[str, Any]], found: Corrections) -> dict[
         corrections.reset(token)
 
 
-def _began_with_misread_tables(invocation: Invocation, found: Corrections) -> bool:
+def _began_with_misread_tables(invocation: Invocation, found: list[str]) -> bool:
     """Whether the job has stored steps without the marker. If not, this prepares the marker."""
     stored = invocation.steps.stored
     if invocation.entry.is_workflow:
-        invocation.steps.trail.corrected_tables = found.parts[0]
+        invocation.steps.trail.corrected_tables = found[0]
     elif stored.is_counted and stored.has_earlier_steps:
         # This is rare enough to block an event loop.
         return invocation.callbacks.session(invocation)._sender.run(stored.get(_MARKER_KEY)) is None

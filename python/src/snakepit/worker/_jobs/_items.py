@@ -11,9 +11,10 @@ from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._running import StopRequest
+from snakepit._tools import _item_types
 from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import read_until
-from snakepit._values import _chunks, _encoding, _item_types, _nested_arrays, _table_types
+from snakepit._values import _chunks, _detail_texts, _encoding, _table_types
 from snakepit.errors import Invalid
 from snakepit.worker._calls import _failure_log
 from snakepit.worker._calls._invocation import Invocation
@@ -215,8 +216,8 @@ class Items:
         invocation.item_count += 1
         self._last = invocation.sequence, invocation.item_count, type_url, value, payload
         sent, size = self._last, len(value) + len(payload) if payload else len(value)
-        if not is_token and (invocation.table_types or invocation.array_types):
-            types = {_table_types.KEY: invocation.table_types, _nested_arrays.KEY: invocation.array_types}
+        if not is_token and (invocation.table_types or invocation.details):
+            types = {_table_types.KEY: invocation.table_types, _detail_texts.RESULT_KEY: invocation.details}
             type_url = _item_types.with_metadata(type_url, {key: text for key, text in types.items() if text})
             sent, size = (*sent[:2], type_url, value, payload), size + len(type_url)
         self._is_congested = self._outbox.send_item(sent, size)

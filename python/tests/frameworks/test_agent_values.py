@@ -132,7 +132,7 @@ def test_the_model_sees_a_result_as_in_a_plain_call(kind, name, stored):
         runs.append(name)
         return RESULTS[name]()
 
-    expected = shown(agent_with(find).run_sync("Go"))
+    expected = shown(asyncio.run(agent_with(find).run("Go")))
     agent = ai.Agent(FunctionModel(call_find), tools=[find], name="agent", capabilities=[SnakepitSteps()])
     results = in_two_attempts(kind, lambda: agent.run("Go"))
     assert ([*map(shown, results)], len(runs)) == ([expected] * 2, 2)

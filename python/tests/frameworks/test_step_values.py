@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import json
 import sys
@@ -155,7 +156,7 @@ def test_a_step_returns_what_the_sdk_returned() -> None:
         provider.openai.responses.parse(model="m", input="Hi", text_format=Place),
         provider.anthropic.messages.create(model="m", max_tokens=1, messages=QUESTION),
         AIMessage("", tool_calls=[{"name": "book", "args": {}, "id": "c"}], vendor="x"),
-        *Agent(ScriptedModel(), output_type=Place).run_sync("Where?").all_messages(),
+        *asyncio.run(Agent(ScriptedModel(), output_type=Place).run("Where?")).all_messages(),
     ]
     copies = replayed(step(lambda: originals, name="all"))
     assert copies == originals

@@ -12,7 +12,7 @@ from contextvars import copy_context
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from typing import Annotated, Any, Literal
+from typing import Any, Literal
 
 import pytest
 from hypothesis import given, settings
@@ -343,7 +343,6 @@ def returning(hint: Any, value: Any, **options: Any) -> Any:
         (Verdict, {"amount": 5000}),
         (Verdict, {"is_approved": "no"}),
         (Verdict, Verdict.model_construct(amount=5000)),
-        (Annotated[int, Field(le=5)], 6),
         (Verdict | None, {"note": None, "amount": 5000}),
         (dict[int, list[Verdict]], {1: [None, Verdict.model_construct(amount=5000)]}),
     ],

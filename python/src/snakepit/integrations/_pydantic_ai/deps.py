@@ -189,7 +189,8 @@ class Tracker:
             change["value"] = former_results.decode(change["snapshot"].encode(), standard_types.form_of)
         if _loses_field(change):
             model = self._find(change["path"][:-1]).value
-            if record := record_class(type(model)):
+            kind: type = type(model)
+            if record := record_class(kind):
                 record.lose(model, change["path"][-1:])
             return
         if "value" not in change:

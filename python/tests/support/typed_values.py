@@ -56,7 +56,7 @@ class Rounded(BaseModel):
 
 
 ZONES = st.sampled_from([None, UTC, ZoneInfo("America/New_York"), ZoneInfo("Australia/Lord_Howe")])
-MOMENTS = st.datetimes(datetime(1980, 1, 1), datetime(2100, 1, 1), timezones=ZONES)  # noqa: DTZ001
+MOMENTS = st.datetimes(datetime(1980, 1, 1), datetime(2100, 1, 1), timezones=ZONES)
 TEXTS = st.text(st.characters(codec="utf-8"), max_size=5)
 DECIMALS = st.decimals(-1000, 1000, places=2)
 IDS = st.lists(st.integers(-(2**63), 2**63 - 1) | st.none(), min_size=1, max_size=3)

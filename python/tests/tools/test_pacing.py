@@ -71,7 +71,7 @@ def test_the_key_of_a_step_has_its_name_and_the_values_of_its_arguments() -> Non
 
 def test_a_first_run_gives_the_value_of_a_replay() -> None:
     same = step(lambda value: value, name="same")
-    assert [same(value) for value in (None, b"", (1, 2.0))] == [None, b"", [1, 2.0]]
+    assert [same(value) for value in (None, b"", (1, 2.0))] == [None, b"", (1, 2.0)]
     assert same({"x": np.ones(2, np.float32)})["x"].dtype == np.float32
 
 

@@ -1,4 +1,4 @@
-"""Excluded fields, private attributes and secrets are neither sent nor stored, and no default replaces them."""
+"""Excluded fields, private attributes and secrets are neither sent, stored nor replaced by defaults."""
 
 import copy
 import threading

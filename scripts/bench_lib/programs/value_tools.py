@@ -10,9 +10,8 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any
 
-import pandas as pd
+import pandas as pd  # type: ignore[import-untyped]
 from pydantic import BaseModel
-
 from snakepit import Client, LocalCluster, step, tool, workflow
 
 STEPS = 200

@@ -273,8 +273,7 @@ async fn watch_with_jobs(
 
 async fn get_step(scope: Scope, request: GetStepRequest) -> Reply<GetStepResponse> {
     let (jobs, context) = (&scope.node.jobs, &scope.context);
-    let result = jobs.get_step(context, request.digest.into()).await?;
-    Ok((0, GetStepResponse { result }))
+    Ok((0, jobs.get_step(context, request.digest.into()).await?))
 }
 
 async fn put_step(scope: Scope, request: PutStepRequest) -> Reply<PutStepResponse> {

@@ -37,7 +37,7 @@ class Stored:
     # When it was first found due. A serial job keeps this turn between its attempts.
     turn: int = 0
     stop_request: StopRequest = field(default_factory=StopRequest)
-    steps: dict[bytes, sessions.StepResult] = field(default_factory=dict)
+    steps: dict[bytes, sessions.GetStepResponse] = field(default_factory=dict)
     timeline: list[sessions.JobStep] = field(default_factory=list)
     items: Items = field(default_factory=Items)
     journal: Journal = field(default_factory=Journal)
@@ -79,12 +79,13 @@ class Stored:
         """The response to a request about a step of this job."""
         stored = self.steps.get(request.digest)
         if isinstance(request, sessions.GetStepRequest):
-            return sessions.GetStepResponse(result=stored)
+            return stored or sessions.GetStepResponse()
         if stored is None and len(self.steps) >= _STEPS_MAX:
             message = f"job {self.id} has stored {_STEPS_MAX} steps, which is the limit"
             raise errors.Invalid(message, hint="use larger steps, or split the job")
         if stored is None:
-            self.steps[request.digest] = request.result
+            found = sessions.GetStepResponse(result=request.result, sources=request.sources)
+            self.steps[request.digest] = found
             if request.step != _key_reads.RECORD:
                 self.timeline.append(sessions.JobStep(name=request.step, attempt=self.shown.attempt))
         return sessions.PutStepResponse(existed=stored is not None)

@@ -77,7 +77,7 @@ FIELDS: Final = {
     "RerunJobRequest": "session_id name position from_step skip_risky force",
     "PauseJobsRequest": "node paused",
     "GetStepRequest": "digest",
-    "PutStepRequest": "digest step result consumed",
+    "PutStepRequest": "digest step result consumed sources",
     "AnswerJobRequest": "session_id name question value",
     "LoadJournalRequest": "",
     "AppendJournalRequest": "length entries commit",

@@ -1,4 +1,4 @@
-"""The types of variables and their constraints, as nodes check them (docs/reference/values.md)."""
+"""The types of variables and their constraints, as nodes check them (docs/reference/encoding.md)."""
 
 from __future__ import annotations
 

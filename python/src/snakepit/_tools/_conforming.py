@@ -96,7 +96,8 @@ def _conform_parts(parsed: Type, value: Any) -> Any:
         )
     if parsed.is_typed_dict and isinstance(value, dict):
         return {key: conform(parsed.at(str(key)), item) for key, item in value.items()}
-    if parsed.sent is not None and isinstance(value, parsed.cls) and (record := record_class(type(value))):
+    kind: Any = type(value)
+    if parsed.sent is not None and isinstance(value, parsed.cls) and (record := record_class(kind)):
         value = copy.copy(value)
         for name, item in conform_fields(record, record.split(value)[0]).items():
             record.put(value, name, item)

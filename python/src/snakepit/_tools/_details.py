@@ -62,7 +62,7 @@ def apply_to_arguments(arguments: dict[str, Any], text: str) -> None:
 
 
 def describe_result(value: Any, parsed: Type) -> Details | None:
-    """The description of a value that has been encoded for this annotation; None if its JSON lacks nothing."""
+    """The description of a result with this annotation; None if its JSON lacks nothing."""
     return _Describer(parsed).describe(value, frozenset())
 
 
@@ -75,7 +75,7 @@ class _Describer:
         self._foreign: set[int] = set()
 
     def describe(self, value: Any, declared: frozenset[Any]) -> Details | None:
-        kind = type(value)
+        kind: Any = type(value)
         if kind is list:
             return self._items(value, declared)
         if isinstance(value, _MOMENTS):
@@ -102,7 +102,7 @@ class _Describer:
         if not kinds:
             return None
         kind = kinds.pop() if len(kinds) == 1 else object
-        objects = [item for item in items if type(item) is kind]
+        objects: list[Any] = [item for item in items if type(item) is kind]
         if kind is list and _COMPLETE.issuperset(map(type, itertools.chain(*objects))):
             return None
         if kind is datetime and not any(map(_zones.name_of, {id(it.tzinfo): it for it in objects}.values())):
@@ -152,7 +152,7 @@ class _Describer:
         return details or None
 
     def _foreign_record(self, record: RecordClass, value: Any, result: Type) -> Details | None:
-        """Only the declared fields of such an object are sent. Its others can be secret, or contain itself."""
+        """Only the declared fields of such an object are sent. The others may be secret or circular."""
         if id(value) in self._foreign:
             return None
         names = result.field_names

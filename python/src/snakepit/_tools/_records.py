@@ -121,7 +121,7 @@ class RecordClass:
             item, other = hidden[name], rebuilt.get(name, _MISSING)
             if name not in self._declared_hidden:
                 # A constructor's own lock, connection or ORM state is as good as the original's.
-                is_resource = type(item) is type(other) and type(item).__eq__ is object.__eq__
+                is_resource = type(item) is type(other) and _is_compared_by_identity(type(item))
                 if is_resource or _hidden.has_own_descriptor(self.kind, name):
                     return False
             return not is_same(item, other)
@@ -199,6 +199,10 @@ def is_same(value: Any, other: Any) -> bool:
         return bool(value == other)
     except Exception:
         return False
+
+
+def _is_compared_by_identity(kind: Any) -> bool:
+    return kind.__eq__ is object.__eq__
 
 
 def _read_all(value: Any, names: Iterable[str]) -> dict[str, Any]:

@@ -97,7 +97,7 @@ class Parameters:
         return note
 
     def readers(self, notes: str, lenient: Mapping[str, Reader], *, unsets: bool) -> dict[str, Reader]:
-        """The worker's readers of the arguments that have notes. Without `unsets`, `_details` does that part."""
+        """The worker's readers of the arguments with notes. Without `unsets`, `_details` unsets fields."""
         return {
             name: functools.partial(self._read, name, note, lenient.get(name, unchanged), unsets=unsets)
             for name, note in json.loads(notes).items()

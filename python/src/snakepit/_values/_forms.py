@@ -67,7 +67,7 @@ def form(value: Any) -> Any:
 
 
 def _is_excluded(kind: type, name: str) -> bool:
-    """Whether a data class of pydantic hides a field. Earlier jobs have step keys that include such fields."""
+    """Whether a data class of pydantic hides a field. The step keys of earlier jobs include it."""
     field = getattr(kind, "__pydantic_fields__", {}).get(name)
     return field is not None and bool(field.exclude) and not is_from_sdk(kind) and has_safe_defaults()
 

@@ -20,7 +20,7 @@ VariableType = Literal[
     "bytes",
     "any",
 ]
-"""The type of a variable; see docs/reference/values.md."""
+"""The type of a variable; see docs/reference/encoding.md."""
 
 UpdateKind = Literal[
     "initial_value",

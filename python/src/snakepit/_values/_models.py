@@ -99,7 +99,7 @@ def with_text(encode: Callable[[Any], T], value: Any) -> T:
 
 def python_forms(models: Sequence[Any]) -> list[Any] | None:
     """A faster `python_form` for many instances of one class. None if the class needs more than a dump."""
-    kind = type(models[0])
+    kind: Any = type(models[0])
     is_usual = kind.model_dump.__module__ == "pydantic.main" and not is_api_model(kind)
     if not is_usual or "encoded" in traits(kind) or isinstance(models[0], Collection):
         return None
@@ -193,7 +193,7 @@ def json_forms(kind: Any, models: list[Any], fallback: Callable[[Any], Any]) -> 
 
 @functools.lru_cache(maxsize=1024)
 def list_adapter(kind: Any) -> Any:
-    """pydantic's `TypeAdapter` for a list of these models."""
+    """The `TypeAdapter` for a list of these models."""
     return sys.modules["pydantic"].TypeAdapter(GenericAlias(list, kind))
 
 

@@ -38,7 +38,9 @@ def in_zone(moment: Moment, name: str) -> Moment:
         if name.startswith(_PYTZ):
             return in_zone(moment, name.removeprefix(_PYTZ))
         raise MisfitError(f"has the time zone {name}, which is unknown here", "install tzdata") from None
-    candidates = [moment.replace(tzinfo=zone, fold=fold) for fold in (moment.fold, 1 - moment.fold)]
-    if name.startswith(_PYTZ) and isinstance(moment, datetime) and moment.tzinfo is not None:
+    candidates: list[Any] = [
+        moment.replace(tzinfo=zone, fold=fold) for fold in (moment.fold, 1 - moment.fold)
+    ]
+    if name.startswith(_PYTZ) and hasattr(moment, "astimezone") and moment.tzinfo is not None:
         candidates.insert(0, moment.astimezone(zone))
     return next((it for it in candidates if it.utcoffset() == moment.utcoffset()), moment)

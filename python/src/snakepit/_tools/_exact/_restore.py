@@ -75,7 +75,8 @@ class _Restorer:
         if "version" in description and (record := record_class(kind)) is not None:
             return self._record(record, form, description)
         state = self.restore(form, description.get("state"), place)
-        detail = self.restore(*description["detail"], place[:1]) if "detail" in description else None
+        detail_form, detail_description = description.get("detail", (None, None))
+        detail = self.restore(detail_form, detail_description, place[:1])
         if kind is dict:
             return dict(zip(detail or (), state.values(), strict=True))
         if (known := kind_of(kind)) is None:

@@ -54,7 +54,7 @@ _TABLES: Final[dict[str, Schema]] = {
     "pandas.Series": {"anyOf": [_ARRAY, {"type": "object"}]},
     "pandas.Index": _ARRAY,
     "polars.DataFrame": _FRAME,
-    "polars.Series": _ARRAY,
+    "polars.Series": {"anyOf": [_ARRAY, {"type": "object"}]},
 }
 
 

@@ -55,12 +55,12 @@ class Invocation:
 
     __slots__ = (
         "_session",
-        "array_types",
         "call",
         "callbacks",
         "correlation_id",
         "credits",
         "deadline",
+        "details",
         "draft",
         "entry",
         "error",
@@ -75,6 +75,7 @@ class Invocation:
         "received",
         "rejected_arguments",
         "requested_stop",
+        "sealed_reads",
         "secrets",
         "sent",
         "sequence",
@@ -122,10 +123,10 @@ class Invocation:
         self.is_leaving = False
         # The value from `set_result`, if there is one.
         self.stated_result: tuple[object, ...] = ()
-        # The description of the tables in the value that was encoded last.
+        # The description of the tables and arrays in the value that was encoded last.
         self.table_types = ""
-        # The same for its nested arrays.
-        self.array_types = ""
+        # The same for its time zones, and its unset and hidden fields.
+        self.details = ""
         # The id of the thread that runs it; 0 before and after that.
         self.thread = 0
         # Its exception, until that is logged.
@@ -147,6 +148,8 @@ class Invocation:
         # What an atomic tool can read without a request, until it ends.
         self.sent: Sent | None = None
         self.secrets: set[str] = set()
+        # The other sealed sessions that it has read.
+        self.sealed_reads: set[str] = set()
         self.reads: dict[tuple[str, str], dict[Any, tuple[str, int]]] = {}
         # Created for the first printed text.
         self.output: CallOutput | None = None
@@ -232,9 +235,8 @@ class Invocation:
                 self.draft.before_request()
 
     def check_subject(self, request: object) -> None:
-        """Refuse a request that takes sealed values outside their subject, and note what a step reads."""
-        if self.is_sealed or self.entry.is_workflow:
-            _subjects.check(self, request)
+        """Refuse a request that takes sealed values outside their subject, and note what the call reads."""
+        _subjects.check(self, request)
 
     def note_thread_request(self, method: str, request: object) -> None:
         """Count a request of the call's session as the call's own, also on a thread without its context."""

@@ -67,6 +67,8 @@ class StepRun:
     effect_key: bytes = b""
     children: Calls = field(default_factory=Calls)
     writes: StepWrites = field(default_factory=StepWrites)
+    # The other sessions that it has read.
+    sources: set[str] = field(default_factory=set)
     # Whether it has done something that a replay would lose. Jobs with `safe_defaults` refuse that instead.
     is_unstorable: bool = False
     # Whether `wait_for` has suspended it. Anything that it returns after that lacks the answer.

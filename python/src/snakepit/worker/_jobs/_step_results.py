@@ -61,6 +61,12 @@ class StepResults:
                 encoded, payload = _tool_values.encode(value)
                 return StepResult(value=encoded, binary_value=payload or b""), value
             part, delivered = self._take(value)
+            if fits and self._returns.is_readable:
+                # As in `read`, the annotation can create a class that the description can't.
+                try:
+                    delivered = _conforming.conform(self._returns.parsed, delivered)
+                except (MisfitError, Invalid):
+                    fits = False
             return _pack(_VALUE, part, fits=fits), delivered
 
     def encode_item(self, item: Any) -> tuple[Part, Any]:

@@ -26,7 +26,7 @@ from snakepit._tools._until_stopped import close, close_async
 from snakepit._values._durations import to_count, to_ms
 from snakepit._values._known_secrets import is_secret
 from snakepit.errors import Exhausted, Invalid, Refused
-from snakepit.worker._calls import _nested_calls
+from snakepit.worker._calls import _nested_calls, _step_sources
 from snakepit.worker._calls._step_runs import Calls, Origin, StepRuns, nested_key
 from snakepit.worker._calls._step_writes import StoredWrites
 from snakepit.worker._jobs import _collector, _former_records, _hazards
@@ -438,7 +438,7 @@ class _Call:
         return None
 
     def _find_key(self, key: bytes, *, is_async: bool) -> Steps[pb.StepResult | None]:
-        stored = yield from self._runs.stored.get(key)
+        stored = yield from _step_sources.load(self._runs, key)
         if stored is None and self._runs.transaction is not None:
             stored = yield from self._find_with_writes(key, is_async=is_async)
         if stored is not None:
@@ -449,7 +449,7 @@ class _Call:
         """Results can't be replaced, so each rerun of a step has added its own under the next key."""
         runs: list[StoredWrites] = []
         writes_key = _next_key(key)
-        while (stored := (yield from self._runs.stored.get(writes_key))) is not None:
+        while (stored := (yield from _step_sources.load(self._runs, writes_key))) is not None:
             runs.append(StoredWrites(stored))
             writes_key = _next_key(writes_key)
         if key == self._run.key:
@@ -510,16 +510,17 @@ class _Call:
 
     def _put(self, result: pb.StepResult) -> Steps[pb.StepResult | None]:
         """Returns the result of a concurrent call, if that was first."""
-        existed = yield from self._runs.stored.put(self._run.key, self._step.name, result)
+        sources = _step_sources.of_result(self._run, result)
+        existed = yield from self._runs.stored.put(self._run.key, self._step.name, result, sources=sources)
         self._note_finished(is_replayed=False)
-        return (yield from self._runs.stored.get(self._run.key)) if existed else None
+        return (yield from _step_sources.load(self._runs, self._run.key)) if existed else None
 
     def _put_with_writes(self, result: pb.StepResult) -> Steps[None]:
         self._runs.note_applied([self._run.key])
         try:
-            yield from self._runs.stored.put(
-                self._writes_key, self._step.name, self._run.writes.pack(result, self._draft)
-            )
+            packed = self._run.writes.pack(result, self._draft)
+            sources = _step_sources.of_result(self._run, packed)
+            yield from self._runs.stored.put(self._writes_key, self._step.name, packed, sources=sources)
             self._note_finished(is_replayed=False)
         except (Invalid, Exhausted):
             # The commit may still fit, so this is no reason to fail the job.

@@ -78,7 +78,7 @@ impl TryFrom<bridge::Variable> for Variable {
 pub struct Registration {
     /// Name.
     pub name: String,
-    /// Name of the type, see `docs/reference/values.md`. With `any`, the variable accepts values of all types.
+    /// Name of the type, see `docs/reference/encoding.md`. With `any`, the variable accepts values of all types.
     pub type_name: String,
     /// First value.
     pub value: Json,

@@ -1,5 +1,5 @@
 //! *Markers* are maps with special keys, which represent bytes and non-finite floats inside the cluster (see
-//! `docs/reference/values.md`). HTTP callers send and receive plain JSON, where these keys have no special meaning and
+//! `docs/reference/encoding.md`). HTTP callers send and receive plain JSON, where these keys have no special meaning and
 //! must be escaped.
 
 /// The prefix of all marker keys.

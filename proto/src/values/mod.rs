@@ -1,5 +1,5 @@
 //! Values in the bridge protocol: an `Any` with JSON in `value` and the type's name in `type_url`, and an optional
-//! binary payload. The format is specified in `docs/reference/values.md`.
+//! binary payload. The format is specified in `docs/reference/encoding.md`.
 //!
 //! Both versions of Snakepit send JSON. Real protobuf wrappers, such as `google.protobuf.StringValue`, are also
 //! accepted.

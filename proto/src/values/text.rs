@@ -12,7 +12,7 @@ pub(super) fn is_json(bytes: &[u8]) -> bool {
 }
 
 /// Check a map or list and return text that any JSON parser reads. The unquoted NaN and infinities of Python's `json`
-/// are replaced as described in `docs/reference/values.md`.
+/// are replaced as described in `docs/reference/encoding.md`.
 pub(super) fn check_json<'a>(
     name: &str,
     text: &'a str,

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from snakepit._tools import _arrays, _details
+from snakepit._tools import _arrays, _completion, _details
 from snakepit._tools._conversion import Reader, read_item
 from snakepit._tools._readers import strict_reader
 from snakepit._tools._records import RecordClass, is_same, record_class
@@ -73,7 +73,7 @@ def conform(parsed: Type, value: Any) -> Any:
             return conformed
     converted = _reader(parsed)(_encoding.as_received(value, _encoding.mark_array))
     details = _details.describe_result(value, parsed)
-    return _details.apply(converted, details, is_argument=False) if details else converted
+    return _completion.complete_result(converted, details) if details else converted
 
 
 def conform_fields(record: RecordClass, fields: dict[str, Any]) -> dict[str, Any]:

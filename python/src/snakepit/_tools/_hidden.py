@@ -97,7 +97,7 @@ class _Guard:
         if value is _MISSING:
             raise AttributeError(f"{owner.__name__} has no attribute {self._name!r}")
         if value is Lost:
-            raise _error(f"{owner.__name__}.{self._name}", "it is excluded or private")
+            raise _error(f"{owner.__name__}.{self._name}", "it is excluded or private, or is no field")
         return value
 
     def __set__(self, instance: Any, value: Any) -> None:

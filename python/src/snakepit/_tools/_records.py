@@ -13,13 +13,14 @@ import operator
 import re
 import sys
 import zlib
-from collections.abc import Iterable
+from collections import ChainMap
+from collections.abc import Callable, Iterable
 from functools import cached_property
 from typing import Any, Final
 
 from snakepit._tools import _hidden, _validators
-from snakepit._tools._types import NO_DEFAULT, Type, parse
-from snakepit._values._models import is_from_sdk
+from snakepit._tools._types import NO_DEFAULT, Field, Type, parse
+from snakepit._values import _models
 
 _MISSING: Final = object()
 _HOOKS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
@@ -43,14 +44,18 @@ class RecordClass:
         self.kind: Any = parsed.origin
         self.is_model = parsed.kind == "model"
         # SDKs exclude fields from their requests, and not because these are secret.
-        self.is_from_sdk = is_from_sdk(self.kind)
+        self.is_from_sdk = _models.is_from_sdk(self.kind)
         # A struct's tag and an `InitVar` aren't attributes.
         stored = [it for it in parsed.fields if it.attribute and (it.is_sent or parsed.is_pydantic)]
         self.fields = {it.attribute: it for it in stored if it.is_sent or self.is_from_sdk}
-        self._excluded = [it.attribute for it in stored if it.attribute not in self.fields]
-        self._names = {*self.fields, *self._excluded}
+        self.excluded = {it.attribute for it in stored if it.attribute not in self.fields}
+        # pydantic also excludes fields by a condition, and those of other classes inside its models.
+        self._exclusions = {name: test for name, it in self.fields.items() if (test := _exclusion(it))}
+        # The fields that the constructor doesn't take.
+        self.assigned = [name for name, it in self.fields.items() if it.is_ignored]
+        self._names = {*self.fields, *self.excluded}
         self._private = getattr(self.kind, "__private_attributes__", {})
-        self._declared_hidden = {*self._excluded, *self._private}
+        self._declared_hidden = {*self.excluded, *self._private}
         self._hooks = [getattr(self.kind, name) for name in _HOOKS if hasattr(self.kind, name)]
         slots = (vars(base).get("__slots__", ()) for base in self.kind.__mro__)
         self._slots = [name for names in slots for name in names if not name.startswith("__")]
@@ -78,8 +83,34 @@ class RecordClass:
         lacking = ((base.kind, self.fields.keys() - base.fields.keys()) for base in bases if base.fields)
         return {kind: min(names) for kind, names in lacking if names}
 
-    def split(self, value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
+    @cached_property
+    def has_code(self) -> bool:
+        """Whether creating an instance runs validators, converters or hooks."""
+        if self.parsed.is_pydantic:
+            return "code" in _models.traits(self.kind)
+        return bool(self._hooks) or hasattr(self.kind, "__attrs_attrs__")
+
+    @cached_property
+    def is_recursive(self) -> bool:
+        """Whether an instance can contain itself."""
+        return any(self.kind in it.type.classes or "any" in it.type.kinds for it in self.fields.values())
+
+    @cached_property
+    def has_hidden_keys(self) -> bool:
+        """Whether it is a model with a `TypedDict` that excludes some of its keys."""
+        typed_dicts = (it for it in self.parsed.within() if it.is_typed_dict) if self.is_model else ()
+        return any(_exclusion(field) for it in typed_dicts for field in it.fields)
+
+    def split(self, value: Any, *, in_model: bool = False) -> tuple[dict[str, Any], dict[str, Any]]:
         """The visible and the hidden attributes of an instance. The caller must not change the two maps."""
+        visible, hidden = self._split(value)
+        if not (in_model and self._exclusions) or self.is_from_sdk:
+            return visible, hidden
+        tests = self._exclusions.items()
+        moved = {name: visible[name] for name, test in tests if name in visible and test(visible[name])}
+        return {name: item for name, item in visible.items() if name not in moved}, hidden | moved
+
+    def _split(self, value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         attributes = getattr(value, "__dict__", {})
         if self.is_model:
             visible, extra = attributes, value.__pydantic_extra__
@@ -98,7 +129,7 @@ class RecordClass:
     def columns(self, values: list[Any]) -> dict[str, list[Any]] | None:
         """The fields of several instances. None unless they are models that consist of nothing else."""
         is_simple = self.is_model and self.parsed.root is None and not self.parsed.is_open
-        if not is_simple or self._declared_hidden or self.added_fields:
+        if not is_simple or self._declared_hidden or self._exclusions or self.added_fields:
             return None
         maps = list(map(vars, values))
         if set(map(len, maps)) != {len(self.fields)} or set().union(*maps) != self.fields.keys():
@@ -114,13 +145,13 @@ class RecordClass:
 
     def lost(self, visible: dict[str, Any], hidden: dict[str, Any]) -> list[str]:
         """The hidden attributes that an instance which is rebuilt from the visible ones wouldn't have."""
-        instance = self._construct(visible)
-        rebuilt = {} if instance is None else self.split(instance)[1]
+        instance = self.construct(visible)
+        rebuilt = {} if instance is None else dict(ChainMap(*self.split(instance)))
 
         def is_lost(name: str) -> bool:
             item, other = hidden[name], rebuilt.get(name, _MISSING)
-            if name not in self._declared_hidden:
-                # A constructor's own lock, connection or ORM state is as good as the original's.
+            if name not in self._names:
+                # The class's own new lock, client or ORM state is as good as the original's.
                 is_resource = type(item) is type(other) and _is_compared_by_identity(type(item))
                 if is_resource or _hidden.has_own_descriptor(self.kind, name):
                     return False
@@ -131,7 +162,7 @@ class RecordClass:
     def build(self, visible: dict[str, Any], *, constructs: bool) -> Any:
         """An instance with exactly these fields. With `constructs`, its class adds the other attributes."""
         is_plain = self.is_model or hasattr(self.kind, "__dataclass_fields__")
-        instance = self._construct(visible) if constructs or not is_plain else None
+        instance = self.construct(visible) if constructs or not is_plain else None
         if instance is None:
             instance = object.__new__(self.kind)
             if self.is_model:
@@ -168,13 +199,13 @@ class RecordClass:
             _hidden.guard(self.kind, name)
             self.put(instance, name, _hidden.Lost)
 
-    def _construct(self, visible: dict[str, Any]) -> Any:
+    def construct(self, visible: dict[str, Any]) -> Any:
         """What the class makes of these fields; None if it rejects them."""
         # Validators and hooks can run any code, and may change their input in place.
         with contextlib.suppress(Exception):
             if self.is_model:
                 given = visible["root"] if self.parsed.root is not None else visible
-                return self._validate(copy.deepcopy(given))
+                return self.validate(copy.deepcopy(given))
             fields = (it for it in self.fields.values() if not it.is_ignored and it.attribute in visible)
             arguments = {it.argument or it.attribute: visible[it.attribute] for it in fields}
             if self.parsed.kind == "struct":
@@ -185,7 +216,8 @@ class RecordClass:
         return None
 
     @cached_property
-    def _validate(self) -> Any:
+    def validate(self) -> Any:
+        """Creates a model from its fields or its dump."""
         return _validators.by_name(self.kind.model_validate)
 
 
@@ -199,6 +231,16 @@ def is_same(value: Any, other: Any) -> bool:
         return bool(value == other)
     except Exception:
         return False
+
+
+def _exclusion(field: Field) -> Callable[[Any], bool] | None:
+    """The test with which pydantic leaves a field's value out of a dump."""
+    for info in (field.info, *getattr(field.type.hint, "__metadata__", ())):
+        if getattr(info, "exclude", None) is True:
+            return lambda _: True
+        if callable(test := getattr(info, "exclude_if", None)):
+            return lambda value: value is _hidden.Lost or test(value)
+    return None
 
 
 def _is_compared_by_identity(kind: Any) -> bool:

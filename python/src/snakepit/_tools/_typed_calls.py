@@ -11,7 +11,7 @@ from types import FunctionType, MethodType
 from typing import Any, Final, Generic, TypeVar
 
 from snakepit._running import has_safe_defaults
-from snakepit._tools import _ambiguity, _descriptions, _details, _origins, _results, _typed_arguments
+from snakepit._tools import _ambiguity, _completion, _descriptions, _origins, _results, _typed_arguments
 from snakepit._tools._callables import BOUND, is_decorated, is_stream, name_of
 from snakepit._tools._conversion import Reader
 from snakepit._tools._direct_calls import unguarded
@@ -276,7 +276,7 @@ def _returned_reader(item: Type, returned: Type) -> Reader:
 def _convert(name: str, reader: Reader, value: Any) -> Any:
     value, details = value if type(value) is Detailed else (value, None)
     try:
-        return _details.apply(reader(value), details, is_argument=False) if details else reader(value)
+        return _completion.complete_result(reader(value), details) if details else reader(value)
     except MisfitError as error:
         raise WrongResult(
             f"the tool {name} did run, but {error.as_invalid('its result')}", value=value

@@ -12,9 +12,10 @@ import contextlib
 import importlib
 import sys
 from collections.abc import Callable
+from datetime import time, timezone
 from typing import Any, Final
 
-from snakepit._values import _encoding, _table_cells
+from snakepit._values import _encoding, _table_cells, _zones
 from snakepit._values._misfit import MisfitError
 from snakepit._values._table_cells import JSON
 
@@ -38,6 +39,7 @@ _ARROW: Final = {
 
 def describe(column: Any, get_sent: Callable[[], list[Any]], *, are_keys: bool = False) -> Description:
     """What the JSON of a Series or Index lacks. The result has `lossy` if it can't restore the column."""
+    column = _with_standard_zone(column)
     described = _describe_json(column, get_sent, are_keys)
     # In a model or struct, the JSON is its library's, which has other forms for durations, bytes and NaN.
     if "lossy" in described:
@@ -87,6 +89,16 @@ def column_error(part: str, cause: BaseException) -> MisfitError:
     """The error for a part of a table that its sender could restore, but this process can't."""
     hint = "use the same libraries on both sides, or send the table as Parquet bytes"
     return MisfitError(f"is a table, and {part} can't be restored here: {type(cause).__name__}", hint)
+
+
+def _with_standard_zone(column: Any) -> Any:
+    """Replace a zone of dateutil, because pandas can't parse its own name for that dtype."""
+    zone: Any = getattr(column.dtype, "tz", None)
+    if not type(zone).__module__.startswith("dateutil"):
+        return column
+    offset, name = zone.utcoffset(None), _zones.name_of(time(tzinfo=zone))
+    standard = name or (offset is not None and timezone(offset))
+    return getattr(column, "dt", column).tz_convert(standard) if standard else column
 
 
 def _describe_json(column: Any, get_sent: Callable[[], list[Any]], are_keys: bool) -> Description:
@@ -172,7 +184,7 @@ def _name(dtype: Any) -> str:
     # pandas would read these two names as other dtypes.
     if str(dtype) == "string":
         return f"string[{dtype.storage}]"
-    return "utf8[pyarrow]" if str(dtype) == "string[pyarrow]" else str(dtype).replace("tzutc()", "UTC")
+    return "utf8[pyarrow]" if str(dtype) == "string[pyarrow]" else str(dtype)
 
 
 def _with_dtype(column: Any, name: str) -> Any:

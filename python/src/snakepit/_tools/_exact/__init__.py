@@ -8,8 +8,11 @@ otherwise a map with these optional keys:
 - `class`: the `module:name` of an object's class. `arguments` has a generic model's type arguments.
 - `state`: the description of the simpler value that stands for the object in the JSON.
 - `detail`: the JSON and the description of what else the object needs, such as its time zone.
+- `keys`: the JSON and the description of a map's keys. The JSON is `str` or `int` if their texts have it.
+- `dump`: the JSON is a model's own dump, which it validates again. The value is a description of `_details`.
 - `table`: the description of a table.
 - `version`, `unset`: the checksum of a class with fields, and the fields that were never set.
+- `converted`: the fields in which an object has become its JSON form, which their types convert back.
 - `hidden`: the instance has hidden attributes. `kept` has the harmless ones, and `lost` names the others that
   its class can't rebuild.
 """

@@ -8,8 +8,10 @@ import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
 from enum import Enum
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from snakepit._tools import _hidden
 from snakepit._values import _arrays, _forms, _zones
@@ -20,6 +22,8 @@ class Kind(NamedTuple):
 
     split: Callable[[Any], tuple[Any, Any]]
     make: Callable[[Any, Any, Any], Any]
+    # For a subclass, whose constructor may differ from that of its base.
+    is_uncertain: bool = False
 
 
 def _simple(state: Callable[[Any], Any]) -> Kind:
@@ -48,6 +52,13 @@ def _make_moment(kind: Any, text: str, detail: dict[str, Any] | None) -> Any:
     if "label" in detail:
         return moment.replace(tzinfo=timezone(moment.utcoffset(), detail["label"]))
     return _zones.in_zone(moment, detail["zone"]) if "zone" in detail else moment
+
+
+def _split_duration(duration: timedelta) -> tuple[float, Any]:
+    seconds, exact = timedelta.total_seconds(duration), timedelta.__floordiv__(duration, timedelta.resolution)
+    return seconds, None if timedelta(seconds=seconds) == timedelta(microseconds=exact) else {
+        "microseconds": exact
+    }
 
 
 def _split_defaultdict(items: defaultdict[Any, Any]) -> tuple[Any, Any]:
@@ -100,7 +111,25 @@ def _subclass(base: Any) -> Kind:
             base.__init__(value, state)
         return value
 
-    return Kind(lambda value: (str.__str__(value) if base is str else base(value), None), make)
+    return Kind(lambda value: (str.__str__(value) if base is str else base(value), None), make, True)
+
+
+def _standard_subclass(base: type) -> Kind:
+    """For a subclass of a standard class, such as pendulum's `DateTime`."""
+    known = _BY_CLASS.get(base, _TEXT)
+
+    def make(kind: Any, state: Any, detail: Any) -> Any:
+        if base is not datetime:
+            return known.make(kind, state, detail)
+        moment = known.make(base, state, detail)
+        # pendulum works only with its own class for zones.
+        return (
+            kind.instance(moment, tz=None)
+            if hasattr(kind, "instance")
+            else kind.combine(moment, moment.timetz())
+        )
+
+    return Kind(known.split, make, True)
 
 
 _TEXT: Final = _simple(str)
@@ -124,10 +153,7 @@ _BY_CLASS: Final[dict[type, Kind]] = {
     date: Kind(lambda day: (day.isoformat(), None), lambda kind, text, _: kind.fromisoformat(text)),
     datetime: _MOMENT,
     time: _MOMENT,
-    timedelta: Kind(
-        lambda it: (it.total_seconds(), it // timedelta.resolution),
-        lambda kind, _, count: kind(microseconds=count),
-    ),
+    timedelta: Kind(_split_duration, lambda kind, seconds, exact: kind(**(exact or {"seconds": seconds}))),
 }
 _BY_NAME: Final[dict[str, Kind]] = {
     "pandas.Timestamp": _MOMENT,
@@ -145,6 +171,7 @@ _BY_NAME: Final[dict[str, Kind]] = {
 }
 # All classes of these modules parse their own text.
 _TEXT_PACKAGES: Final = ("decimal", "fractions", "ipaddress", "pathlib", "uuid")
+_EXTENDED: Final = (datetime, date, time, timedelta, Decimal, UUID)
 _BUILT_IN: Final = (str, int, float, bytes, tuple, list, dict, set, frozenset)
 
 
@@ -167,17 +194,19 @@ def kind_of(kind: Any) -> Kind | None:
             if kind is numpy.ndarray or issubclass(kind, numpy.generic)
             else None
         )
+    if standard := next((base for base in _EXTENDED if issubclass(kind, base)), None):
+        return _standard_subclass(standard)
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
         return Kind(lambda value: (list(value), list(value._fields)), _make_named_tuple)
     base = next((base for base in _BUILT_IN if issubclass(kind, base)), None)
     between = kind.__mro__[: kind.__mro__.index(base)] if base else ()
     # A class that is written in C, or has slots, can have more state.
-    is_plain = all("__module__" in vars(it) and not vars(it).get("__slots__") for it in between)
-    return _subclass(base) if between and is_plain and "__new__" not in _native(between) else None
-
-
-def _native(classes: tuple[type, ...]) -> set[str]:
-    return {name for it in classes for name, member in vars(it).items() if type(member) is type(len)}
+    is_native = any(type(member) is type(len) for it in between for member in vars(it).values())
+    return (
+        None
+        if not between or is_native or any(vars(it).get("__slots__") for it in between)
+        else _subclass(base)
+    )
 
 
 def _make_named_tuple(kind: Any, items: list[Any], names: list[str]) -> Any:
@@ -187,9 +216,16 @@ def _make_named_tuple(kind: Any, items: list[Any], names: list[str]) -> Any:
     return kind._make(fields[name] for name in kind._fields)
 
 
-def has_other_state(value: Any) -> bool:
-    """Whether an object has more than its `Kind` can restore."""
+def can_restore(known: Kind, value: Any) -> bool:
+    """Whether an object has nothing beyond what its `Kind` keeps."""
     if type(value) is defaultdict:
-        return value.default_factory not in _FACTORIES.values()
-    is_subclass = isinstance(value, _BUILT_IN) and not isinstance(value, Enum)
-    return is_subclass and bool(getattr(value, "__dict__", None))
+        return value.default_factory in _FACTORIES.values()
+    if not known.is_uncertain:
+        return True
+    try:
+        made = known.make(type(value), *known.split(value))
+        if isinstance(value, _BUILT_IN):
+            return not getattr(value, "__dict__", None)
+        return type(made) is type(value) and repr(made) == repr(value)
+    except Exception:
+        return False

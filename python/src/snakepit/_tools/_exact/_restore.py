@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import copy
 from enum import Enum
 from typing import Any, Final
 
 from snakepit._own_code import is_own
-from snakepit._tools import _conforming
+from snakepit._tools import _completion, _conforming
 from snakepit._tools._conversion import reason
 from snakepit._tools._exact import _classes
 from snakepit._tools._exact._kinds import kind_of
@@ -14,6 +16,7 @@ from snakepit._tools._records import RecordClass, record_class
 from snakepit._tools._types import ANY, Type, union_of
 from snakepit._values import _table_types
 from snakepit._values._misfit import MisfitError
+from snakepit.errors import Invalid
 
 Description = dict[str, Any]
 
@@ -39,7 +42,7 @@ class _Restorer:
     def restore(self, form: Any, description: Description | None, place: _Place) -> Any:
         if description is None:
             return form
-        if "class" not in description and "table" not in description:
+        if "parts" in description or "each" in description:
             return self._container(form, description, place)
         try:
             return self._object(form, description, place)
@@ -71,14 +74,19 @@ class _Restorer:
         if description == RAW_ARRAY:
             # A decoded array is read-only.
             return form.copy()
+        if "keys" in description:
+            stored, described = description["keys"]
+            keys = list(map({"str": str, "int": int}[stored], form)) if isinstance(stored, str) else stored
+            items = self.restore(form, description.get("state"), place).values()
+            return dict(zip(self.restore(keys, described, place[:1]), items, strict=True))
         kind = self._class(description, place)
+        if "dump" in description:
+            return _from_dump(kind, form, description["dump"])
         if "version" in description and (record := record_class(kind)) is not None:
             return self._record(record, form, description)
         state = self.restore(form, description.get("state"), place)
         detail_form, detail_description = description.get("detail", (None, None))
         detail = self.restore(detail_form, detail_description, place[:1])
-        if kind is dict:
-            return dict(zip(detail or (), state.values(), strict=True))
         if (known := kind_of(kind)) is None:
             raise MisfitError(f"has the class {description['class']}, which can no longer be restored")
         return known.make(kind, state, detail)
@@ -121,6 +129,8 @@ class _Restorer:
         if has_changed:
             unset |= record.fields.keys() - fields.keys()
             fields = _migrate(record, fields)
+        if "converted" in description:
+            fields |= _recreate(record, fields, description["converted"])
         instance = record.build(fields, constructs=has_changed or "hidden" in description)
         if has_changed and (missing := [name for name in record.fields if not hasattr(instance, name)]):
             raise MisfitError(f"lacks the new field {missing[0]}, because {record.kind.__name__} rejects it")
@@ -132,6 +142,26 @@ class _Restorer:
                 record.put(instance, name, item)
             record.lose(instance, description["lost"])
         return instance
+
+
+def _from_dump(kind: type, form: Any, details: dict[str, Any]) -> Any:
+    """A model that can't read its own dump arrives as that JSON."""
+    if (record := record_class(kind)) is not None:
+        with contextlib.suppress(ValueError):
+            return _completion.complete_result(record.validate(copy.deepcopy(form)), details)
+    return form
+
+
+def _recreate(record: RecordClass, fields: dict[str, Any], names: list[str]) -> dict[str, Any]:
+    """What a class makes of the JSON in some fields. If it rejects that, they keep their JSON."""
+    with contextlib.suppress(MisfitError, Invalid):
+        if not record.parsed.is_pydantic:
+            return _conforming.conform_fields(
+                record, {name: fields[name] for name in names if name in fields}
+            )
+        if (instance := record.construct(fields)) is not None:
+            return {name: item for name, item in record.split(instance)[0].items() if name in names}
+    return {}
 
 
 def _migrate(record: RecordClass, fields: dict[str, Any]) -> dict[str, Any]:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Collection, Mapping, Sequence, Set, ValuesView
 from typing import Any, Final
 
-from snakepit._tools import _hidden
+from snakepit._tools import _details, _hidden
 from snakepit._tools._exact import _classes
-from snakepit._tools._exact._kinds import has_other_state, kind_of
+from snakepit._tools._exact._kinds import can_restore, kind_of
 from snakepit._tools._exact._restore import RAW_ARRAY, Description, restore
 from snakepit._tools._records import RecordClass, is_same, record_class
 from snakepit._tools._types import ANY, Type
@@ -33,6 +34,10 @@ def take(value: Any, parsed: Type = ANY, *, is_strict: bool = False) -> Taken:
 class _Taker:
     def __init__(self, parsed: Type, *, is_strict: bool) -> None:
         self._parsed, self._is_strict = parsed, is_strict
+        # How many objects have become their JSON form.
+        self._converted = 0
+        # The ids of the records around the current value.
+        self._outer: set[int] = set()
 
     def take(self, value: Any, depth: int) -> Taken:
         kind: Any = type(value)
@@ -45,18 +50,13 @@ class _Taker:
         if kind is dict:
             return self._dict(value, depth - 1)
         if (record := record_class(kind)) is not None and (named := self._name(kind)):
-            try:
-                return self._record(record, value, named, depth)
-            except MisfitError:
-                # A serializer may convert the field that has no JSON.
-                if not record.is_model:
-                    raise
-        elif _table_types.name_of(value):
+            return self._record_or_dump(record, value, named, depth)
+        if _table_types.name_of(value):
             form, table = _table_types.take_table(value)
             return form, {"table": table}
-        elif kind.__name__ == "ndarray" and _arrays.is_raw(value):
+        if kind.__name__ == "ndarray" and _arrays.is_raw(value):
             return value, RAW_ARRAY
-        elif (known := kind_of(kind)) and not has_other_state(value) and (named := self._name(kind)):
+        if (known := kind_of(kind)) and can_restore(known, value) and (named := self._name(kind)):
             state, detail = known.split(value)
             if detail is not None:
                 named["detail"] = list(self.take(detail, _encoding.DEPTH_MAX))
@@ -67,7 +67,8 @@ class _Taker:
         """For an object whose class can't be restored. The items of a container still can be."""
         if self._is_strict:
             raise MisfitError("has a class that can't be restored")
-        is_text = isinstance(value, str | bytes | bytearray | memoryview)
+        self._converted += 1
+        is_text = isinstance(value, str | bytes | bytearray | memoryview | array)
         if isinstance(value, Mapping | Sequence | Set | ValuesView) and not is_text:
             return self.take(_forms.form(value), depth)
         return _encoding.as_received(value, _encoding.mark_array), None
@@ -100,11 +101,12 @@ class _Taker:
 
     def _dict(self, items: dict[Any, Any], depth: int) -> Taken:
         if not {str}.issuperset(map(type, items)):
-            keys = self._list(items, depth)
-            named = {"class": "builtins:dict", "detail": list(keys)}
-            return _with_state(
-                named, self._dict(dict(zip(_texts(keys[0]), items.values(), strict=True)), depth)
-            )
+            keys, described = self._list(items, depth)
+            texts = _texts(keys)
+            # Most keys can be read from their texts, and need not be stored again.
+            stored = "str" if keys == texts else "int" if _are_integers(keys) else keys
+            named = {"keys": [stored, described]}
+            return _with_state(named, self._dict(dict(zip(texts, items.values(), strict=True)), depth))
         forms, parts = dict(items), {}
         for key, item in items.items():
             if type(item) not in _SCALARS:
@@ -117,12 +119,40 @@ class _Taker:
                     parts[key] = part
         return forms, {"parts": parts} if parts else None
 
+    def _is_exact(self, value: Any, depth: int) -> bool:
+        try:
+            _Taker(self._parsed, is_strict=True).take(value, depth)
+        except MisfitError:
+            return False
+        return True
+
+    def _record_or_dump(self, record: RecordClass, value: Any, named: Description, depth: int) -> Taken:
+        if id(value) in self._outer:
+            raise MisfitError("contains itself")
+        self._outer.add(id(value))
+        try:
+            if not record.has_hidden_keys:
+                return self._record(record, value, dict(named), depth)
+        except MisfitError:
+            # A serializer may convert the field that has no JSON, or cut a reference to an outer object.
+            if not record.is_model or self._is_strict:
+                raise
+        finally:
+            self._outer.remove(id(value))
+        details = _details.describe_result(value, record.parsed) or {}
+        return _encoding.as_received(value, _encoding.mark_array), named | {"dump": details}
+
     def _record(self, record: RecordClass, value: Any, named: Description, depth: int) -> Taken:
-        visible, hidden = record.split(value)
+        visible, hidden = record.split(value, in_model=True)
         defaults = [name for name, item in visible.items() if _is_default_secret(record, name, item)]
         if defaults:
             visible = {name: item for name, item in visible.items() if name not in defaults}
+        if record.is_model and len(visible) + len(defaults) < len(record.fields):
+            visible = visible | _managed_fields(record, value, visible)
+        converted = self._converted
         forms, parts = self._dict(visible, depth - 1)
+        if self._converted > converted:
+            named["converted"] = [name for name, item in visible.items() if not self._is_exact(item, depth)]
         named["version"] = record.version
         if unset := record.unset(value):
             named["unset"] = unset
@@ -135,6 +165,18 @@ class _Taker:
         if record.parsed.root is not None:
             return _with_state(named, (forms["root"], parts and parts["parts"]["root"]))
         return _with_state(named, (forms, parts))
+
+
+def _managed_fields(record: RecordClass, value: Any, visible: dict[str, Any]) -> dict[str, Any]:
+    """The fields that an ORM has yet to load. Without them, a replay would get their defaults."""
+    names = [it for it in record.fields if it not in visible and _hidden.has_own_descriptor(record.kind, it)]
+    try:
+        return {name: getattr(value, name) for name in names}
+    except Exception as error:
+        hint = "refresh it before its database session ends"
+        raise Invalid(
+            f"a {record.kind.__name__} can't load its field {names[0]}; {hint}", hint=hint
+        ) from error
 
 
 def _is_default_secret(record: RecordClass, name: str, item: Any) -> bool:
@@ -155,6 +197,10 @@ def _with_state(named: Description, state: Taken) -> Taken:
     if state[1] is not None:
         named["state"] = state[1]
     return state[0], named
+
+
+def _are_integers(keys: list[Any]) -> bool:
+    return {int}.issuperset(map(type, keys)) and len(set(keys)) == len(keys)
 
 
 def _texts(keys: list[Any]) -> list[str]:

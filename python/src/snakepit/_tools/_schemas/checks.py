@@ -67,6 +67,17 @@ def check_of(field: Field, *, typed: bool) -> Check:
     return Check(schema, definitions)
 
 
+class _TagError(MisfitError):
+    """A field with a constant has another value, so a map is probably another member of its union."""
+
+
+def _check_tag(check: Check, value: Any) -> None:
+    try:
+        check(value)
+    except MisfitError as error:
+        raise _TagError(error.reason) from None
+
+
 class Check:
     """A compiled schema. Its parts are compiled at first use, because they can refer to each other."""
 
@@ -127,9 +138,10 @@ class Check:
             try:
                 return choice(value)
             except MisfitError as error:
-                errors.append((any(map(choice._takes, kinds)), len(error.steps), error))
+                is_other_tag = isinstance(error, _TagError) and len(error.steps) == 1
+                errors.append((any(map(choice._takes, kinds)), not is_other_tag, len(error.steps), error))
         # The caller probably meant the member that matches the value furthest.
-        is_meant, _, best = max(errors, key=lambda found: found[:2])
+        is_meant, *_, best = max(errors, key=lambda found: found[:3])
         raise best if is_meant else self._other_type(value)
 
     def _converted(self, value: Any) -> Any:
@@ -219,13 +231,14 @@ class Check:
         name = self._part(names) if "pattern" in names or names.get("type") == "string" else None
 
         def rule(items: dict[str, Any]) -> None:
-            if required and (missing := required - items.keys()):
+            is_meant = not tags or all(known[key].accepts(items[key]) for key in tags if key in items)
+            if is_meant and required and (missing := required - items.keys()):
                 raise MisfitError(f"lacks {', '.join(sorted(missing))}")
             key = ""
             try:
-                for key in tags:
+                for key in () if is_meant else tags:
                     if key in items:
-                        known[key](items[key])
+                        _check_tag(known[key], items[key])
                 for key, item in items.items():
                     check = known.get(key, rest)
                     if others is False and check is rest:

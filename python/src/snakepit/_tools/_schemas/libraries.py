@@ -10,6 +10,7 @@ import importlib
 import math
 import sys
 from collections.abc import Callable
+from enum import Flag
 from typing import Any, Final
 
 from snakepit._tools._schemas.keywords import Schema, as_base64, with_default
@@ -145,6 +146,9 @@ def _has_own_dump(core: Any) -> bool:
 def _relaxed(core: Any, schema: Schema) -> Schema:
     if core["type"] == "decimal":
         return {"type": ["number", "string"]}
+    # Flags combine, and `_missing_` makes members, so only the class knows its values.
+    if core["type"] == "enum" and (issubclass(core["cls"], Flag) or core.get("missing")):
+        return {}
     # A model's settings can ask for numbers in JSON, but `model_dump()` ignores them.
     if core["type"] in ("date", "datetime", "time", "timedelta") and schema.get("type") == "number":
         return {"type": ["number", "string"]}

@@ -16,7 +16,7 @@ from typing import Any, Final
 from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.worker_v1_pb2 import Call
-from snakepit._tools import _arrays, _descriptions, _details
+from snakepit._tools import _arrays, _completion, _descriptions
 from snakepit._tools._conversion import Reader
 from snakepit._tools._pydantic_fields import FieldReader
 from snakepit._tools._results import Results
@@ -81,7 +81,10 @@ class Interface:
         arguments = convert(arguments, readers)
         _argument_types.detach(arguments, typed)
         if _detail_texts.ARGUMENTS_KEY in call.metadata and not has_earlier_arguments(call):
-            _details.apply_to_arguments(arguments, call.metadata[_detail_texts.ARGUMENTS_KEY])
+            for name, details in _detail_texts.from_text(call.metadata[_detail_texts.ARGUMENTS_KEY]).items():
+                if name in arguments:
+                    parsed = entry.arguments.type_of(name)
+                    arguments[name] = _completed(call, name, parsed, arguments[name], details)
         return arguments
 
     def encoder(
@@ -185,6 +188,18 @@ def convert(arguments: dict[str, Any], readers: Mapping[str, Reader]) -> dict[st
             is_refusal = isinstance(cause, (ValueError, TypeError))
             raise error.as_invalid(f"argument {name}") from None if is_refusal else cause
     return arguments
+
+
+def _completed(call: Call, name: str, parsed: Type, value: Any, details: dict[str, Any]) -> Any:
+    """A converted argument with its time zones, and its unset and hidden fields."""
+    # Validators can change their input, so the JSON is decoded again.
+    sent = (
+        _encoding.decode(call.parameters[name]) if _completion.may_change(parsed) else _completion.UNCHANGED
+    )
+    try:
+        return _completion.complete_argument(value, details, sent)
+    except MisfitError as error:
+        raise error.as_invalid(f"argument {name}") from None
 
 
 def _with_described(call: Call, name: str, parsed: Type, value: Any) -> Any:

@@ -59,7 +59,11 @@ class StepResults:
             value, fits = self._conform(value)
             if fits and (_encoding.is_json(value) or type(value) is bytes or _arrays.is_raw(value)):
                 encoded, payload = _tool_values.encode(value)
-                return StepResult(value=encoded, binary_value=payload or b""), value
+                stored = StepResult(value=encoded, binary_value=payload or b"")
+                # The function may go on changing its own list, map or array.
+                return stored, value if value is None or isinstance(
+                    value, int | float | str | bytes
+                ) else _decode(stored)
             part, delivered = self._take(value)
             if fits and self._returns.is_readable:
                 # As in `read`, the annotation can create a class that the description can't.
@@ -95,9 +99,7 @@ class StepResults:
                 text, (description, has_fitted) = _unpack(result)
                 value = _exact.restore(_encoding.decode_json(text), description, self._returns.parsed)
             else:
-                value, has_fitted = _tool_values.decode(result.value, result.binary_value or None), True
-                # A decoded array is read-only.
-                value = value.copy() if url.endswith(".binary") else value
+                value, has_fitted = _decode(result), True
             # The annotation may have changed since.
             is_checked = has_fitted and self._returns.is_readable
             return _conforming.conform(self._returns.parsed, value) if is_checked else value
@@ -147,6 +149,12 @@ def _pack(kind: str, part: Part, *, fits: bool) -> StepResult:
     if len(part.text) > _UNCOMPRESSED_BYTES_MAX:
         return StepResult(value=WireAny(type_url=url), binary_value=zlib.compress(part.text) + binary)
     return StepResult(value=WireAny(type_url=url, value=part.text), binary_value=binary)
+
+
+def _decode(result: StepResult) -> Any:
+    value = _tool_values.decode(result.value, result.binary_value or None)
+    # A decoded array is read-only.
+    return value.copy() if result.value.type_url.endswith(".binary") else value
 
 
 def _unpack(result: StepResult) -> tuple[bytes, Any]:

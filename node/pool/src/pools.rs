@@ -303,11 +303,6 @@ impl Pools {
         graces.fold(STOP_GRACE_DEFAULT, Duration::max)
     }
 
-    /// Whether [`Self::drain_and_stop`] has been called.
-    pub fn is_stopping(&self) -> bool {
-        self.inner.shared.stop.is_cancelled()
-    }
-
     /// Refuse waiting and new calls. Let running calls finish until the deadline or the end of their pool's
     /// grace period, whichever is earlier, then kill the workers. Afterwards no worker process is left.
     pub async fn drain_and_stop(&self, deadline: Instant) {

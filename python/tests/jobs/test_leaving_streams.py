@@ -1,6 +1,8 @@
 """Leaving the stream of a durable tool cancels its job, unless the reader is meant to come back."""
 
+import gc
 import sys
+import uuid
 
 import pytest
 
@@ -37,10 +39,31 @@ def test_leaving_cancels_the_job(client):
         client.job(stream.job_id).result(WAIT_S)
 
 
-@pytest.mark.parametrize("has_key", [False, True])
-def test_a_job_with_a_key_or_a_limit_runs_on(client, has_key, request):
-    options = CallOptions(idempotency_key=request.node.name if has_key else "")
-    with client.stream("endless" if has_key else "limited", options=options) as stream:
+def test_dropping_the_stream_cancels_the_job(client):
+    stream = client.stream("endless")
+    assert next(stream) == 0
+    job = client.job(stream.job_id)
+    del stream
+    gc.collect()
+    with pytest.raises(errors.JobCancelled):
+        job.result(WAIT_S)
+
+
+def test_a_broken_request_resumes_and_leaving_still_cancels(node):
+    with node.connect(timeout_s=WAIT_S) as client:
+        with client.stream("endless") as stream:
+            assert next(stream) == 0
+            # To the node, this looks like a lost connection.
+            stream._stream._call.cancel()
+            assert [next(stream) for _ in range(30)] == list(range(1, 31))
+        with pytest.raises(errors.JobCancelled):
+            client.job(stream.job_id).result(WAIT_S)
+
+
+@pytest.mark.parametrize("option", ["", "idempotency_key", "request_id"])
+def test_a_job_with_a_key_or_a_limit_runs_on(client, option):
+    options = CallOptions(**({option: uuid.uuid4().hex} if option else {}))
+    with client.stream("endless" if option else "limited", options=options) as stream:
         assert next(stream) == 0
     job = client.job(stream.job_id)
     with job.stream() as again:

@@ -14,6 +14,8 @@ from snakepit._transport import _attempts, _methods, _status
 from snakepit._transport._methods import Metadata
 from snakepit.errors import SnakepitError, StreamInterrupted
 
+# In the metadata of a call's first chunk, if the client should cancel the job when its reader leaves.
+ENDS_WITH_READER: Final = "ends_with_reader"
 _INTERRUPTIONS: Final = {
     "restart": "is running its function again, so its earlier items are void",
     "gap": "has items that are too large or no longer buffered (see the setting jobs.stream_bytes_max)",
@@ -60,6 +62,11 @@ class JobReader:
         name, _, session_id = self.job_id.partition("@")
         request = pb.StreamJobRequest(session_id=session_id, name=name, offset=self.offset)
         return Scope().call(replace(_methods.STREAM_JOB, metadata=self._metadata), request, lambda it: it)
+
+    def cancellation(self) -> Call[bool]:
+        """The request that cancels the job."""
+        name, _, session_id = self.job_id.partition("@")
+        return jobs.cancel(jobs.Address(Scope(session_id, metadata=self._metadata), name))
 
     def receive(self, update: pb.JobUpdate) -> None:
         """Add the events of an update."""

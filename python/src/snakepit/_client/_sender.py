@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
+import threading
 import time
+import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, TypeVar
 
@@ -30,6 +33,22 @@ class Sender:
     def send(self, call: Call[R]) -> R:
         """Send one call."""
         return call.read(self.transport.unary(call.method, call.request, timeout_s=self.timeout_s))
+
+    def try_send(self, call: Call[Any]) -> None:
+        """Send a call whose failure nobody could handle."""
+        with contextlib.suppress(SnakepitError):
+            self.send(call)
+
+    def send_when_collected(self, owner: T, call: Call[Any]) -> weakref.finalize[[], T]:
+        """Try to send a call once `owner` is garbage."""
+
+        def send() -> None:
+            # The collector may have interrupted this thread while it holds a lock of the transport.
+            thread = threading.Thread(target=self.try_send, args=(call,), daemon=True)
+            thread.start()
+            thread.join(self.timeout_s)
+
+        return _finalize(owner, send)
 
     def run(self, steps: Steps[R]) -> R:
         """Run several steps, one after the other."""
@@ -69,6 +88,21 @@ class AsyncSender:
         """Send one call."""
         return call.read(await self.transport.unary(call.method, call.request, timeout_s=self.timeout_s))
 
+    async def try_send(self, call: Call[Any]) -> None:
+        """Send a call whose failure nobody could handle."""
+        with contextlib.suppress(SnakepitError):
+            await self.send(call)
+
+    def send_when_collected(self, owner: T, call: Call[Any]) -> weakref.finalize[[], T]:
+        """Try to send a call on the current event loop once `owner` is garbage."""
+        loop = asyncio.get_running_loop()
+
+        def send() -> None:
+            if loop.is_running():
+                asyncio.run_coroutine_threadsafe(self.try_send(call), loop)
+
+        return _finalize(owner, send)
+
     async def run(self, steps: Steps[R]) -> R:
         """Run several steps, one after the other."""
         try:
@@ -106,3 +140,9 @@ class AsyncSender:
             return await asyncio.sleep(step.seconds)
         done = step.function(step.argument)
         return await done if inspect.isawaitable(done) else done
+
+
+def _finalize(owner: T, function: Callable[[], None]) -> weakref.finalize[[], T]:
+    finalizer = weakref.finalize(owner, function)
+    finalizer.atexit = False
+    return finalizer

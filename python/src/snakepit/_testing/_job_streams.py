@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from snakepit._client._job_reader import ENDS_WITH_READER
 from snakepit._client._ops.submits import random_name
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
@@ -44,10 +45,7 @@ class Items:
 
 
 class JobStream:
-    """In place of a stream of gRPC. `finish` runs the job, and returns it. It is called on another thread.
-
-    `leave` is called if the reader leaves before the job has ended or restarted.
-    """
+    """In place of a stream of gRPC. `finish` runs the job, and returns it. It is called on another thread."""
 
     def __init__(
         self,
@@ -57,12 +55,12 @@ class JobStream:
         finish: Callable[[], sessions.Job],
         *,
         is_call: bool,
-        leave: Callable[[], object] | None,
+        ends_job: bool,
     ) -> None:
         self._items = items
         self._finish = finish
         self._is_call = is_call
-        self._leave = leave
+        self._metadata = {ENDS_WITH_READER: ""} if ends_job else {}
         self._outcome: sessions.Job | Exception | None = None
         self._is_cancelled = False
         self._updates = self._read(job_id, offset)
@@ -72,14 +70,12 @@ class JobStream:
 
     def __next__(self) -> Any:
         update = next(self._updates)
-        if update.restart or update.HasField("end"):
-            self._leave = None
-        return pb.ToolChunk(job_update=update.SerializeToString()) if self._is_call else update
+        if not self._is_call:
+            return update
+        return pb.ToolChunk(job_update=update.SerializeToString(), metadata=self._metadata)
 
     def cancel(self) -> None:
-        """End the stream."""
-        if self._leave is not None and self._outcome is None:
-            self._leave()
+        """End the stream. Its job continues."""
         with self._items.changed:
             self._is_cancelled = True
             self._items.changed.notify_all()

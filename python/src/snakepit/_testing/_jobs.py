@@ -163,7 +163,7 @@ class Jobs:
     def stream(
         self, request: sessions.StreamJobRequest, *, is_call: bool = False, ends_job: bool = False
     ) -> JobStream:
-        """The items of a job. Reading them runs what is due. With `ends_job`, leaving cancels the job."""
+        """The items of a job. Reading them runs what is due. With `ends_job`, the client may cancel it."""
         with self._lock:
             job = self._find(request.session_id, request.name)
 
@@ -172,12 +172,7 @@ class Jobs:
             with self._lock:
                 return self._show(job)
 
-        def cancel() -> None:
-            with self._lock:
-                self._cancel_with_children([job], "")
-
-        leave = cancel if ends_job else None
-        return JobStream(job.id, job.items, request.offset, finish, is_call=is_call, leave=leave)
+        return JobStream(job.id, job.items, request.offset, finish, is_call=is_call, ends_job=ends_job)
 
     def has(self, session_id: str, name: str) -> bool:
         """Whether a job has this name, also an ended one."""

@@ -2,7 +2,7 @@
 //! taken back, so the stream fails if the job restarts after its first item, or if items are missing.
 //!
 //! Without an idempotency key, such a client can't return to its job, so the job is cancelled when the client disconnects
-//! or its time is up. So is that of any other client, unless the tool is limited, as a direct stream would be.
+//! or its time is up.
 
 use std::sync::Arc;
 
@@ -27,36 +27,12 @@ use crate::tasks;
 type CancelGuard = oneshot::Sender<()>;
 
 impl Router {
-    /// Cancels a job if its reader disconnects. After an error, a gap or a restart, the reader is told to follow the job.
-    pub(super) fn end_with_reader(
-        self: &Arc<Self>,
-        updates: ResponseStream<JobUpdate>,
-        id: JobId,
-        caller: Principal,
-    ) -> ResponseStream<JobUpdate> {
-        let mut guard = Some(self.cancel_on_drop(id, caller, true));
-        Box::pin(updates.inspect(move |update| {
-            let is_regular = |it: &JobUpdate| it.end.is_none() && !it.gap && !it.restart;
-            if !update.as_ref().is_ok_and(is_regular)
-                && let Some(guard) = guard.take()
-            {
-                let _ = guard.send(());
-            }
-        }))
-    }
-
-    /// A guard that cancels a job on behalf of its caller. One who `can_resume` outlasts a stop of this node.
-    pub(super) fn cancel_on_drop(
-        self: &Arc<Self>,
-        id: JobId,
-        caller: Principal,
-        can_resume: bool,
-    ) -> CancelGuard {
+    /// A guard that cancels a job on behalf of its caller.
+    pub(super) fn cancel_on_drop(self: &Arc<Self>, id: JobId, caller: Principal) -> CancelGuard {
         let (guard, disarmed) = oneshot::channel();
         let router = self.clone();
         tasks::spawn(async move {
             if disarmed.await.is_err()
-                && !(can_resume && router.catalog.pools.is_stopping())
                 && let Err(failure) = Box::pin(router.cancel_job(&id, &caller)).await
             {
                 tracing::warn!("cannot cancel job {id}, whose caller has left: {failure}");

@@ -39,7 +39,11 @@ const BUFFERED_CHUNKS_MAX: usize = 64;
 pub(crate) enum CallStream {
     Chunks(ResponseStream<ToolChunk>),
     /// The call became a job, and the client can follow it.
-    Job(ResponseStream<JobUpdate>),
+    Job {
+        updates: ResponseStream<JobUpdate>,
+        /// Whether the client should cancel the job when it leaves. A node can't tell that from a lost connection.
+        ends_with_reader: bool,
+    },
 }
 
 impl Router {
@@ -66,15 +70,18 @@ impl Router {
                 let expects_chunks =
                     context.reads_json && call.idempotency_key.is_empty() && is_unlimited;
                 let has_key = !call.idempotency_key.is_empty() || !job_key.is_empty();
+                // Clients of gRPC make up a request id if their user has set none.
+                let has_own_id = context.reads_json && !call.request_id.is_empty();
                 let principal = call.principal.clone();
                 let (id, updates) = Box::pin(self.stream_as_job(call, job_key, context)).await?;
                 if mode == CallMode::StreamOrJob && !expects_chunks {
-                    return Ok(CallStream::Job(match is_unlimited && !has_key {
-                        true => self.end_with_reader(updates, id, principal),
-                        false => updates,
-                    }));
+                    let ends_with_reader = is_unlimited && !has_key;
+                    return Ok(CallStream::Job {
+                        updates,
+                        ends_with_reader,
+                    });
                 }
-                let guard = (!has_key).then(|| self.cancel_on_drop(id, principal, false));
+                let guard = (!has_key && !has_own_id).then(|| self.cancel_on_drop(id, principal));
                 job_chunks::to_chunks(tool, updates, guard)
             }
             CallPlan::Direct { .. } if is_resumed(&call) => self.resume(call).await?,

@@ -37,9 +37,20 @@ pub(crate) async fn execute_streaming_tool(
 ) -> Reply<ResponseStream<ToolChunk>> {
     let chunks = match scope.node.router.stream(scope.context, request).await? {
         CallStream::Chunks(chunks) => chunks,
-        CallStream::Job(updates) => Box::pin(updates.map_ok(|update| ToolChunk {
-            job_update: update.encode_to_vec().into(),
-            ..ToolChunk::default()
+        CallStream::Job {
+            updates,
+            ends_with_reader,
+        } => Box::pin(updates.map_ok(move |update| {
+            let mut chunk = ToolChunk {
+                job_update: update.encode_to_vec().into(),
+                ..ToolChunk::default()
+            };
+            if ends_with_reader && !update.job_id.is_empty() {
+                chunk
+                    .metadata
+                    .insert("ends_with_reader".into(), String::new());
+            }
+            chunk
         })),
     };
     Ok((0, chunks))

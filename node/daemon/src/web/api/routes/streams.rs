@@ -64,7 +64,7 @@ pub(super) async fn tool(
         CallStream::Chunks(chunks) => chunks
             .flat_map(|chunk| stream::iter(chunk_event(chunk)))
             .boxed(),
-        CallStream::Job(updates) => {
+        CallStream::Job { updates, .. } => {
             // The event ids name the job, so that a client that reconnects doesn't submit another one.
             let mut prefix = String::new();
             let events = updates.flat_map(move |update| {

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import uuid
 import warnings
 
@@ -17,7 +18,8 @@ marks = test_steps.marks
 pytestmark = pytest.mark.filterwarnings("error:the step", "ignore:the workflow at")
 
 REFUSAL = "got no idempotency key"
-WARNING = "got an idempotency key after a call with another key had failed or was skipped"
+WARNING = "got an idempotency key after one of its calls had failed. Nothing is wrong if"
+SKIPPED = "got an idempotency key in a retry that left out an earlier call"
 
 
 def as_step(function, **options):
@@ -65,21 +67,74 @@ def test_a_retry_with_other_arguments_gets_no_second_key(is_finished, is_async, 
 
 
 @pytest.mark.parametrize("mark", [durable, workflow])
-@pytest.mark.parametrize("count", [1, 12])
 @pytest.mark.parametrize("depth", [0, 1])
-def test_a_nested_call_with_other_arguments_gets_no_key_in_the_next_try(mark, count, depth):
+def test_a_nested_call_with_other_arguments_gets_no_key_in_the_next_try(mark, depth):
     keys = []
     pay = step(lambda token: keys.append(current_job().idempotency_key), name="pay")
     order = step(lambda token: pay("fixed"), name="order")
 
     def pay_all():
-        for _ in range(count):
-            (order if depth else pay)(uuid.uuid4().hex)
+        (order if depth else pay)(uuid.uuid4().hex)
         raise ConnectionError
 
     with warnings.catch_warnings(action="ignore"), pytest.raises(errors.ToolError, match=REFUSAL):
         outcome_of(mark(as_step(pay_all)))
-    assert len(keys) == count
+    assert len(keys) == 1
+
+
+def billing(mark, *tries, caught=()):
+    """A tool whose step bills other customers in each try and fails in the first, and the keys it uses."""
+    keys, remaining = set(), list(tries)
+    charge = step(lambda customer: keys.add(current_job().idempotency_key), name="charge")
+
+    def bill():
+        for customer in remaining.pop(0):
+            with contextlib.suppress(*caught):
+                charge(customer)
+        if remaining:
+            raise ConnectionError
+
+    return mark(as_step(bill)), keys
+
+
+@pytest.mark.parametrize("mark", [durable, workflow])
+@pytest.mark.parametrize(("retry", "warns"), [("dcba", False), ("zab", False), ("cd", True)])
+def test_a_retry_of_several_calls_may_start_with_a_new_one(mark, retry, warns):
+    run, keys = billing(mark, "ab", retry)
+    with warnings.catch_warnings(action="ignore"):
+        assert (SKIPPED in outcome_of(run).reason) == warns
+    assert len(keys) == len({*"ab", *retry})
+
+
+@pytest.mark.parametrize("mark", [durable, workflow])
+def test_catching_the_refusal_does_not_make_the_job_succeed(mark):
+    run, keys = billing(mark, "a", "cba", caught=[errors.SnakepitError])
+    with warnings.catch_warnings(action="ignore"), pytest.raises(errors.ToolError, match=REFUSAL):
+        outcome_of(run)
+    assert len(keys) == 1
+
+
+def test_a_concurrent_call_may_read_its_key_before_the_repeated_one():
+    keys = []
+
+    @step
+    async def charge(customer):
+        if keys and customer == "a":
+            await asyncio.sleep(0)
+        keys.append(current_job().idempotency_key)
+
+    async def bill():
+        if not keys:
+            await charge("a")
+            raise ConnectionError
+        await asyncio.gather(charge("a"), charge("b"))
+
+    @workflow
+    async def run():
+        await step(bill, retries=1, retry_delay_s=0)()
+
+    assert "idempotency" not in outcome_of(run).reason
+    assert [keys.index(key) for key in keys] == [0, 1, 0]
 
 
 def test_a_manual_retry_of_a_workflow_remembers_the_keys_of_nested_calls():
@@ -151,7 +206,7 @@ def test_a_retry_that_changes_only_a_later_call_is_pointed_out():
         pay(uuid.uuid4().hex)
         postpone_once()
 
-    with pytest.warns(RuntimeWarning, match=WARNING):
+    with pytest.warns(RuntimeWarning, match=SKIPPED):
         result_of(run)
 
 
@@ -208,6 +263,20 @@ def test_a_closure_does_not_get_the_result_of_another(each_call):
     else:
         with pytest.raises(errors.ToolError, match="two functions"):
             result_of(run)
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_partial_does_not_get_the_result_of_another(is_named):
+    def ask(model):
+        return model
+
+    def run():
+        for model in "xy":
+            bound = functools.partial(ask, model=model) if is_named else functools.partial(ask, model)
+            assert step(bound, name="ask", each_call=False)() == model
+
+    with pytest.raises(errors.ToolError, match="two functions") if not is_named else contextlib.nullcontext():
+        result_of(run)
 
 
 @pytest.mark.parametrize("failing", [0, 2, 9, 10, 12])

@@ -2,7 +2,7 @@
 
 A call's key depends on its arguments, so `charge(fresh_token())` gets a new one in each try. Its position
 would be no better: in a loop over the unpaid customers, a retry would give the second one the first one's
-key. So each call that reads its key is recorded, and `check` compares it with the step's other calls.
+key. So each call that reads its key is recorded, and `Checks` compares it with the step's other calls.
 """
 
 from __future__ import annotations
@@ -28,38 +28,57 @@ from snakepit.worker._calls._trail import Trail
 RECORD: Final = "read its idempotency key"
 # The recorded keys of one caller's calls of one step, as an ordered set.
 Keys = dict[bytes, None]
+_DIFFERENT_ITEMS: Final = "its calls are for different items, as in a loop"
+_STABLE_ARGUMENTS: Final = "compute arguments that vary in a step, or list them in ignore="
 
 
-def check(name: str, keys: Keys, calls: Calls, trail: Trail) -> None:
-    """Judge a call that is about to get a new key, after the calls that had `keys`.
+class Checks:
+    """Judges the calls that get new keys in one attempt, or in one try of a workflow's step."""
 
-    Raises Refused if this try has repeated none of those. If one of them has failed, or the latest is still
-    missing, the new call may be a failover or the next item of a loop. Both look alike, so that is a warning.
-    """
-    if not keys:
-        return
-    has_latest = next(reversed(keys)) in calls.begun
-    if not has_latest and calls.begun.isdisjoint(keys):
-        message = (
-            f"the step {name} got no idempotency key, because an earlier try used one with other arguments, "
-            "so its effect could happen twice"
-        )
-        hint = (
-            "compute the arguments in a step, list those that vary in ignore=, or read the key outside the "
-            "step and pass it on; check what this job has done before you submit another"
-        )
-        raise mark_final(Refused(message, hint=hint))
-    if not has_latest or not keys.keys().isdisjoint(calls.failed):
-        warn(name, "after a call with another key had failed or was skipped", trail)
+    def __init__(self) -> None:
+        # By key: earlier calls that their try had not yet repeated when it gave out a new key.
+        self._skipped: dict[bytes, tuple[str, Calls]] = {}
+
+    def check(self, name: str, keys: Keys, calls: Calls, trail: Trail) -> None:
+        """Judge a call that is about to get a new key, after the calls that had `keys`.
+
+        Raises Refused if there was only one, which this try hasn't repeated: a shared key made that program
+        right. Several keys are more likely those of a loop, whose retry may start with any item.
+        """
+        latest = next(reversed(keys), None)
+        if latest is not None and latest not in calls.begun:
+            if len(keys) == 1:
+                raise _refusal(name)
+            self._skipped[latest] = (name, calls)
+        if not keys.keys().isdisjoint(calls.failed):
+            hint = "for a failover, read the key outside the step; in a loop, catch failures inside the step"
+            warn(name, "after one of its calls had failed", _DIFFERENT_ITEMS, trail, hint)
+
+    def finish(self, trail: Trail) -> None:
+        """After a success, warn of the calls that the try has never repeated."""
+        for key, (name, calls) in self._skipped.copy().items():
+            if key not in calls.begun:
+                warn(name, "in a retry that left out an earlier call", _DIFFERENT_ITEMS, trail)
 
 
-def warn(name: str, when: str, trail: Trail) -> None:
-    """Show on the job that a call may have repeated an effect."""
+def _refusal(name: str) -> Refused:
+    message = (
+        f"the step {name} got no idempotency key, because an earlier try used one with other arguments, "
+        "so its effect could happen twice"
+    )
+    hint = (
+        f"{_STABLE_ARGUMENTS}; in a loop or poller, list the items in a step, or build each key outside the "
+        "step from the job's key and the item; check what this job has done before you submit another"
+    )
+    return mark_final(Refused(message, hint=hint))
+
+
+def warn(name: str, when: str, harmless_if: str, trail: Trail, hint: str = _STABLE_ARGUMENTS) -> None:
+    """Show on the job that a call may have repeated an effect, and how its owner can rule that out."""
     subject = f"the step {name} got an idempotency key"
     message = (
-        f"{subject} {when}, so a repetition with other arguments may have had its effect twice; "
-        "hint: to keep one key, read it outside the step and pass it on; in a loop, catch failures inside "
-        "the step"
+        f"{subject} {when}. Nothing is wrong if {harmless_if}. Otherwise, its effect may have happened "
+        f"twice; hint: {hint}"
     )
     warn_once(message)
     trail.add_loss(message, subject)
@@ -69,6 +88,7 @@ class KeyReads:
     """The records of a job that is no workflow. They are stored steps, numbered for each step and caller."""
 
     def __init__(self, runs: StepRuns) -> None:
+        self.checks = Checks()
         self._runs = runs
         self._lock = threading.Lock()
         self._keys: dict[bytes, Keys] = {}
@@ -87,7 +107,7 @@ class KeyReads:
         if run.effect_key in keys:
             return
         try:
-            check(run.name, keys, run.siblings, runs.trail)
+            self.checks.check(run.name, keys, run.siblings, runs.trail)
         except Refused as error:
             runs.refusal, runs.has_failed = error, True
             raise

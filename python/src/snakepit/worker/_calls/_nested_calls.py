@@ -33,6 +33,9 @@ class Records:
 
     def __init__(self, stored: Iterable[str] = (), *, are_lost: bool = False) -> None:
         self.are_lost = are_lost
+        self.checks = _key_reads.Checks()
+        # Fails the current try, even if its code catches the error.
+        self.refusal: Refused | None = None
         self.keys: dict[bytes, _key_reads.Keys] = {}
         self._ordered: list[str] = []
         for record in map(bytes.fromhex, stored):
@@ -68,6 +71,7 @@ _lock: Final = threading.RLock()
 
 def begin_try(step: WorkflowStep) -> None:
     """Make a try the caller of the nested calls in the current context."""
+    step.key_reads.checks, step.key_reads.refusal = _key_reads.Checks(), None
     _innermost.set(Call(step))
 
 
@@ -122,16 +126,16 @@ def _record(call: Call, records: Records, trail: Trail) -> None:
     keys = records.keys.get(group, {})
     if _key_of(call) in keys:
         return
-    if keys and next(reversed(keys)) not in parent.children.begun:
-        # A concurrent call may be one of the missing ones.
+    if len(keys) == 1 and parent.children.begun.isdisjoint(keys):
+        # A concurrent call that hasn't read its key yet may be the missing one.
         for sibling in parent.running.copy():
             _key_of(sibling)
     try:
-        _key_reads.check(call.name, keys, parent.children, trail)
+        records.checks.check(call.name, keys, parent.children, trail)
     except Refused as error:
-        # The step around it may catch this.
-        trail.add_loss(str(error), str(error))
+        records.refusal = error
         raise
     if records.are_lost:
-        _key_reads.warn(call.name, "after the step around it was interrupted", trail)
+        harmless_if = "each try passes it the same arguments for the same item"
+        _key_reads.warn(call.name, "after the step around it was interrupted", harmless_if, trail)
     records.add(group, call.key)

@@ -36,7 +36,7 @@ _FORMER_KEYS_MAX: Final = 64
 
 
 class Origin(NamedTuple):
-    """What tells functions with the same name apart: their code, and the scalars that they have captured."""
+    """What tells functions with the same name apart: their code, and their captured or bound scalars."""
 
     code: object = None
     captured: tuple[object, ...] = ()

@@ -59,6 +59,8 @@ def check(invocation: Invocation, result: Result) -> None:
             "polling",
             f"raised RetryLater after only replaying {names}, whose results never change",
         )
+    if result.success or is_suspended:
+        invocation.key_reads.checks.finish(trail)
     # An attempt that has failed may just not have reached its stored results.
     if (result.success or is_suspended) and (unused := _run_despite_result(trail)):
         problem = f"ran {_list(unused)} anew, and left the result of an earlier attempt unused"

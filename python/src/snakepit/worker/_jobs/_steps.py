@@ -560,6 +560,9 @@ class _Call:
 def _origin(function: Callable[..., Any]) -> Origin:
     captured: list[object] = []
     if isinstance(function, functools.partial):
+        captured += function.args
+        for name, value in sorted(function.keywords.items()):
+            captured += (name, value)
         function = function.func
     for cell in getattr(function, "__closure__", None) or ():
         # The variable may not be assigned yet.

@@ -129,6 +129,11 @@ def fails_with_its_child(source: str) -> None:
 
 
 @workflow
+def fails_in_a_later_step(source: str) -> None:
+    step(lambda documents: int(documents[0]), name="parse", retries=0)(peek([source]))
+
+
+@workflow
 def gather(session: Session, sources: list[str]) -> int:
     count = len(peek(sources))
     session.ask("go on?", by="*", timeout_s=3600)
@@ -156,14 +161,13 @@ def stumble(source: str, how: str) -> None:
             peek([source], fails=True)
         case "replayed":
             int(peek([source])[0])
-        case "missing":
-            try:
-                job.result()
-            except ToolError:
-                session["absent"]
+        case "variable name":
+            session[session["document"]]
+        case "job name":
+            session.job(session["document"]).status()
 
 
-WAYS_TO_FAIL = ("job", "wrapped", "quoted", "own refusal", "step", "replayed")
+WAYS_TO_FAIL = ("job", "wrapped", "quoted", "own refusal", "step", "replayed", "variable name", "job name")
 
 
 @tool

@@ -104,6 +104,13 @@ def test_a_workflows_error_does_not_quote_a_sealed_child(nodes):
     assert_nothing_in_plaintext(nodes)
 
 
+def test_a_workflow_encrypts_the_error_of_a_step_that_got_a_sealed_value(nodes):
+    source = new_session(nodes.client, "")
+    with pytest.raises(ToolError, match="ValueError: details withheld"):
+        nodes.client.submit("fails_in_a_later_step", source=source.id).result()
+    assert_nothing_in_plaintext(nodes)
+
+
 @pytest.fixture(params=["node", "memory"])
 def client(request, nodes):
     if request.param == "node":
@@ -137,9 +144,7 @@ def test_errors_outside_workflows_do_not_quote_other_subjects(nodes, client, too
     ways = direction_tools.WAYS_TO_FAIL + ("call",) * (subject is None)
     errors = {how: error_of(client, own, tool, source=source.id, how=how) for how in ways}
     for error in errors.values():
-        assert error.tool_message.endswith(
-            f"withheld, because the tool has read the sealed session {source.id}"
-        )
+        assert error.tool_message.endswith("the tool has read another subject's sealed session")
         assert "in stumble\n" in error.traceback
         assert search.markers(repr(vars(error)).encode()) == set()
     assert (errors["quoted"].type, errors["own refusal"].type) == ("ValueError", "Denied")
@@ -148,9 +153,6 @@ def test_errors_outside_workflows_do_not_quote_other_subjects(nodes, client, too
         == errors["wrapped"].hint
         == f"`snakepit job show failed@{source.id}` has the cause"
     )
-    missing = error_of(client, own, tool, source=source.id, how="missing")
-    assert "absent" in missing.tool_message
-    assert search.markers(repr(vars(missing)).encode()) == set()
     assert_nothing_in_plaintext(nodes)
 
 

@@ -1,30 +1,15 @@
 """Keeps the values of other subjects out of a call's error, which logs store beyond their erasure.
 
-Any exception can quote what the call has read, as `int(document)` does. So only its name and stack remain.
+Any exception can quote what the call has read, as `int(document)` does, and Snakepit's own errors quote
+the names that the call has passed. So only its type and stack remain.
 """
 
 from __future__ import annotations
 
-from opcode import opmap
-from typing import Final
-
 from snakepit import errors
-from snakepit._client._traces import is_ours
 from snakepit.worker._calls import _subjects
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._runtime._output import SEALED_PREFIX
-
-# When Snakepit raises these, they quote only ids and names.
-_WITHOUT_VALUES: Final = (
-    errors.Conflict,
-    errors.Exhausted,
-    errors.JobCancelled,
-    errors.NotFound,
-    errors.Refused,
-    errors.StillRunning,
-    errors.Unavailable,
-    errors.Unknown,
-)
 
 
 def sealed_sources(invocation: Invocation) -> list[str]:
@@ -35,12 +20,13 @@ def sealed_sources(invocation: Invocation) -> list[str]:
 
 def without_values(invocation: Invocation, error: BaseException) -> BaseException:
     """What may be stored of the exception that ends a call, unless that is a workflow."""
-    foreign = (it for it in sealed_sources(invocation) if _subjects.may_be_outside(invocation, it))
-    if (session_id := next(foreign, None)) is None:
+    if not any(_subjects.may_be_outside(invocation, it) for it in sealed_sources(invocation)):
         return error
-    if isinstance(error, _WITHOUT_VALUES) and not _is_raised_by_tool(error):
-        return stand_in(error, error.message, error.hint)
-    message = f"details withheld, because the tool has read the sealed session {session_id}"
+    # These texts are fixed, except for the name of a step.
+    refusal = None if invocation.job is None else invocation.steps.refusal
+    if refusal is not None and refusal is error:
+        return stand_in(refusal, refusal.message, refusal.hint)
+    message = "details withheld, because the tool has read another subject's sealed session"
     if job_id := _failed_job(error):
         return stand_in(error, message, f"`snakepit job show {job_id}` has the cause")
     return stand_in(error, message, "to see them, run the tool as a job in a session of that subject")
@@ -55,17 +41,8 @@ def stand_in(error: BaseException, message: str, hint: str = "") -> Exception:
     return copy.with_traceback(error.__traceback__)
 
 
-def _is_raised_by_tool(error: BaseException) -> bool:
-    """Snakepit removes its own frames from its errors, whose tracebacks therefore end in a call."""
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    if trace is None or is_ours(trace.tb_frame.f_code.co_filename):
-        return False
-    return trace.tb_frame.f_code.co_code[trace.tb_lasti] == opmap["RAISE_VARARGS"]
-
-
 def _failed_job(error: BaseException) -> str:
-    """The job whose failure the tool has passed on, or was handling."""
+    """The job whose failure the tool has passed on, or was handling. The log has its id already."""
     causes = (error, error.__cause__, error.__context__)
-    return next((it.job_id for it in causes if isinstance(it, errors.SnakepitError) and it.job_id), "")
+    failures = (it for it in causes if isinstance(it, errors.ToolError | errors.JobCancelled))
+    return next((it.job_id for it in failures if it.job_id), "")

@@ -47,6 +47,9 @@ class Sources:
         if entry.is_polling and operation.inputs is None:
             return
         sources = operation.sources.copy()
+        if outcome.status != "ok":
+            # An error can quote the arguments.
+            sources.update(self._sealed)
         if operation.kind == "session":
             sources.update(job.partition("@")[2] for job in operation.jobs)
         entry.sources = sorted(sources - {"", self._invocation.call.job.id.partition("@")[2]})

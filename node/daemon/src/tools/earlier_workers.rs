@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::jobs::{JobExt as _, needs_current_worker};
 
 impl Catalog {
-    /// Gives a reason to the ready jobs that have begun under the current rules, if their tool has only such workers.
+    /// Gives a reason to the ready jobs that may have begun under the current rules, if their tool has only such workers.
     pub(super) async fn explain_earlier_workers(&self, jobs: &mut [Job]) -> Result<(), Failure> {
         let mut by_tool = BTreeMap::new();
         let may_be_stranded = |job: &&mut Job| {
@@ -33,7 +33,7 @@ impl Catalog {
         });
         for (job, _) in jobs.into_iter().zip(read.await?).filter(|it| it.1) {
             job.reason = format!(
-                "{WAITS_FOR_NEWER_WORKER}, because it began on one, and the workers of 0.10.0 would misread its steps or repeat their effects; hint: start a worker of {} with snakepit-cluster {}",
+                "{WAITS_FOR_NEWER_WORKER}, because it began on one or was retried under this release, and the workers of 0.10.0 could misread its steps or repeat their effects; hint: start a worker of {} with snakepit-cluster {}",
                 job.tool,
                 env!("CARGO_PKG_VERSION")
             );

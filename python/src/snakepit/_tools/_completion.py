@@ -18,7 +18,7 @@ from snakepit._tools._details import Details, dropped_field, key_text
 from snakepit._tools._readers import strict_reader
 from snakepit._tools._records import RecordClass, record_class
 from snakepit._tools._sameness import is_sent_as
-from snakepit._tools._types import Type
+from snakepit._tools._types import Type, is_model
 from snakepit._values import _encoding, _forms, _zones
 from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid
@@ -72,6 +72,8 @@ class _Completer:
             value.clear()
             value.update(dict(zip(keys, items, strict=True)))
         elif isinstance(value, list | tuple | deque | set | frozenset):
+            if kind is list and sent is UNCHANGED and _unset_all(value, details.get("each", {})):
+                return value
             listed: Any = value if kind is list else _forms.form(value)
             places = _positions(listed, sent)
             return getattr(kind, "_make", kind)(self._parts(places, listed, details, sent))
@@ -120,6 +122,15 @@ class _Completer:
                 raise MisfitError(reason, "make that an ordinary field")
             # Where the receiver's class has no such attribute, reading it fails anyway.
             record.lose(value, (record.split(value)[1].keys() | record.fields.keys()) & set(details["lost"]))
+
+
+def _unset_all(items: list[Any], each: Details) -> bool:
+    """A shortcut for models whose only detail is the same unset fields. Returns whether it applies."""
+    if each.keys() != {"unset"} or not all(map(is_model, set(map(type, items)))):
+        return False
+    for item in items:
+        item.__pydantic_fields_set__.difference_update(each["unset"])
+    return True
 
 
 def _at(sent: Any, key: int | str) -> Any:

@@ -22,9 +22,9 @@ from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._tools import _ambiguity, _descriptions, _readers
 from snakepit._tools._conversion import Reader, unchanged
-from snakepit._tools._records import is_same, record_class
+from snakepit._tools._records import RecordClass, is_same, record_class
 from snakepit._tools._types import Signature, Type, is_model, parse
-from snakepit._values import _argument_types, _forms, _tool_values
+from snakepit._values import _argument_types, _forms, _models, _tool_values
 from snakepit._values._misfit import MisfitError, name_of
 
 Encoded = tuple[WireAny, bytes | None]
@@ -82,6 +82,11 @@ class Parameters:
         if payload is not None:
             return {}
         note: dict[str, Any] = {}
+        if (record := _flat_models(self.types[name], value)) is not None:
+            for n, model in enumerate(value):
+                for field in record.fields.keys() - model.__pydantic_fields_set__:
+                    note.setdefault("unset", {}).setdefault(field, []).append(f"/{n}")
+            return note
         arrived: Any = _REFUSED
         with contextlib.suppress(MisfitError):
             arrived = self._basic.get(name, unchanged)(_tool_values.decode(sent))
@@ -189,9 +194,6 @@ def _model_pairs(value: Any, other: Any, path: str, found: list[Any]) -> list[tu
     """Add the places where both values have models to `found`, each with its path."""
     if is_model(type(value)) and is_model(type(other)):
         found.append((path, value, other))
-    elif type(value) is type(other) is list and len(value) == len(other) and _are_flat_models(value, other):
-        found += zip([f"{path}/{n}" for n in range(len(value))], value, other, strict=True)
-        return found
     parts = {key: part for key, part in _parts(value).items() if not _is_flat(part)}
     others = _parts(other) if parts else {}
     for key, part in parts.items():
@@ -200,14 +202,18 @@ def _model_pairs(value: Any, other: Any, path: str, found: list[Any]) -> list[tu
     return found
 
 
-def _are_flat_models(values: list[Any], others: list[Any]) -> bool:
-    """Whether two lists have only models of one class, and the first has no other models inside these."""
-    kinds = set(map(type, values + others))
-    record = record_class(kinds.pop()) if len(kinds) == 1 else None
-    if record is None or (columns := record.columns(values)) is None:
-        return False
+def _flat_models(parsed: Type, values: Any) -> RecordClass | None:
+    """The class of a list's models, if they certainly arrive as they are, so that no trial is needed."""
+    if parsed.origin is not list or type(values) is not list or parsed.args[0].kind != "model":
+        return None
+    kind, record = parsed.args[0].origin, record_class(parsed.args[0].origin)
+    is_usual = not _models.traits(kind) and kind.model_dump.__module__ == "pydantic.main"
+    if record is None or not is_usual or not {kind}.issuperset(map(type, values)):
+        return None
+    if _models.is_api_model(kind) or (columns := record.columns(values)) is None:
+        return None
     nested = [column for column in columns.values() if not _FLAT.issuperset(map(type, column))]
-    return all(map(_is_flat, itertools.chain(*nested)))
+    return record if all(map(_is_flat, itertools.chain(*nested))) else None
 
 
 def _is_flat(value: Any) -> bool:

@@ -267,7 +267,7 @@ def warn_once(message: str, *, key: str = "") -> None:
 def has_safe_defaults() -> bool:
     """False in a job that began before state machine version 18, which must finish by its original rules."""
     call = current.get()
-    return call is None or call.job is None or call.job.safe_defaults
+    return call is None or (job := call.job) is None or job.safe_defaults
 
 
 # Set once this process has begun a job.

@@ -51,8 +51,16 @@ class StepResults:
         self._returns, self._converts = ReturnType(function, name), converts
         self.final_errors = self._returns.final_errors
 
+    @functools.cached_property
+    def _takes_text(self) -> bool:
+        """Whether text needs no check or conversion in any job. It is the most common result."""
+        return self._returns.parsed.hint in (str, Any)
+
     def encode(self, value: Any) -> tuple[StepResult, Any]:
         """What to store, and what the caller gets."""
+        if type(value) is str and self._takes_text and value.isascii():
+            url, text = _encoding.encode_text(value)
+            return StepResult(value=WireAny(type_url=url, value=text)), value
         if not has_safe_defaults():
             return _former_results.encode(self._returns, value, converts=self._converts)
         with self.final_errors:
@@ -91,6 +99,8 @@ class StepResults:
 
     def read(self, result: StepResult) -> Any:
         """The value of a stored result."""
+        if self._takes_text and (plain := _encoding.decode_text(result.value)) is not None:
+            return plain
         url = result.value.type_url
         if not url.startswith(_URL_PREFIX) and (not has_safe_defaults() or url in _former_results.URLS):
             return _former_results.read(self._returns, result)

@@ -33,12 +33,15 @@ class Sources:
 
     def note(self, entry: Entry) -> None:
         """Take over the sources of an entry."""
-        self._sealed.update(it for it in entry.sources if it.startswith(SEALED_PREFIX))
+        if entry.sources:
+            self._sealed.update(it for it in entry.sources if it.startswith(SEALED_PREFIX))
 
     def add(self, entry: Entry, operation: Operation) -> None:
         """Give a new entry the sources of its outcome."""
         outcome = entry.outcome
-        if outcome is None or outcome.value is None or not self._invocation.call.job.safe_defaults:
+        if outcome is None or not (operation.sources or self._sealed or operation.jobs):
+            return
+        if outcome.value is None or not self._invocation.call.job.safe_defaults:
             return
         # None reveals nothing, so it may outlive an erasure.
         if outcome.status == "ok" and outcome.value.result and outcome.value.result.value.value == b"null":

@@ -193,3 +193,16 @@ finally:
     )
     assert ended.stdout == "False\n"
     assert "argument given must be greater than 0" in ended.stderr
+
+
+@pytest.mark.parametrize("wrong", [{"count": True}, {"tags": ["a", 1]}, {"tags": "a"}, 5])
+def test_a_long_list_is_checked_like_a_short_one(wrong: Any) -> None:
+    line = pydantic.create_model("Line", count=(int, 0), tags=(list[str], []))
+
+    def take(lines: Any) -> None: ...
+
+    take.__annotations__["lines"] = list[line]
+    with testing.connect([take]) as client:
+        client.call("take", lines=[{"count": 1, "tags": ["a"]}] * 20)
+        with pytest.raises(errors.ToolError, match=r"argument lines\[20\]"):
+            client.call("take", lines=[*[{"count": 1, "tags": ["a"]}] * 20, wrong])

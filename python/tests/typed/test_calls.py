@@ -133,7 +133,9 @@ def test_pickles_find_the_base_of_adapters() -> None:
 
 def test_the_literal_has_all_types_of_the_manual() -> None:
     table = (
-        (Path(__file__).parents[3] / "docs/reference/encoding.md").read_text().partition("## Variable types")[2]
+        (Path(__file__).parents[3] / "docs/reference/encoding.md")
+        .read_text()
+        .partition("## Variable types")[2]
     )
     cells = " ".join(re.findall(r"(?m)^\|(.*?)\|", table))
     assert set(re.findall(r"`(\w+)`", cells)) == set(get_args(snakepit.VariableType))

@@ -55,6 +55,7 @@ def values() -> list[Any]:
 
 
 if __name__ == "__main__":
-    from tests.values import stored_results
+    # The classes must have the path of this module, and not `__main__`.
+    from tests.values import stored_results  # noqa: PLW0406
 
     sys.stdout.write(RESULTS.encode(stored_results.values())[0].SerializeToString().hex() + "\n")

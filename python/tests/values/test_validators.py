@@ -4,7 +4,7 @@ import threading
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import Flag
-from typing import Annotated, Any, Self
+from typing import Annotated, Any, Literal, Self
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -174,7 +174,12 @@ def test_the_caller_gets_a_copy_of_plain_data() -> None:
 
 
 def test_an_error_in_a_union_is_that_of_the_member_with_the_right_tag() -> None:
-    from openai.types.chat import ChatCompletionMessageParam
+    class System(TypedDict):
+        role: Literal["system"]
+
+    class Human(TypedDict):
+        role: Literal["user"]
+        content: str
 
     with pytest.raises(errors.ToolError, match=r'x\["content"\]: expected text'):
-        received(ChatCompletionMessageParam, {"role": "user", "content": 5})
+        received(System | Human, {"role": "user", "content": 5})

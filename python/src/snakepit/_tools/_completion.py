@@ -124,7 +124,7 @@ class _Completer:
             record.lose(value, (record.split(value)[1].keys() | record.fields.keys()) & set(details["lost"]))
 
 
-def _unset_all(items: list[Any], each: Details) -> bool:
+def _unset_all(items: Iterable[Any], each: Details) -> bool:
     """A shortcut for models whose only detail is the same unset fields. Returns whether it applies."""
     if each.keys() != {"unset"} or not all(map(is_model, set(map(type, items)))):
         return False

@@ -83,10 +83,12 @@ class Parameters:
             return {}
         note: dict[str, Any] = {}
         if (record := _flat_models(self.types[name], value)) is not None:
-            for n, model in enumerate(value):
-                for field in record.fields.keys() - model.__pydantic_fields_set__:
-                    note.setdefault("unset", {}).setdefault(field, []).append(f"/{n}")
-            return note
+            given = [model.__pydantic_fields_set__ for model in value]
+            fields = record.fields.keys() - set.intersection(*given)
+            unset = {
+                field: [f"/{n}" for n, names in enumerate(given) if field not in names] for field in fields
+            }
+            return {"unset": unset} if unset else {}
         arrived: Any = _REFUSED
         with contextlib.suppress(MisfitError):
             arrived = self._basic.get(name, unchanged)(_tool_values.decode(sent))
@@ -213,7 +215,8 @@ def _flat_models(parsed: Type, values: Any) -> RecordClass | None:
     if _models.is_api_model(kind) or (columns := record.columns(values)) is None:
         return None
     nested = [column for column in columns.values() if not _FLAT.issuperset(map(type, column))]
-    return record if all(map(_is_flat, itertools.chain(*nested))) else None
+    items = itertools.chain(*(it if type(it) is list else (it,) for it in itertools.chain(*nested)))
+    return record if _FLAT.issuperset(map(type, items)) else None
 
 
 def _is_flat(value: Any) -> bool:

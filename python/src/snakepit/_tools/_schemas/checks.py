@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import json
 import math
 import operator
@@ -56,6 +57,7 @@ _KEYWORDS: Final[dict[str, tuple[type, ...]]] = {
     "type": (str, list),
     "uniqueItems": (bool,),
 }
+_COLUMN_ITEMS_MIN: Final = 16
 _BASE64: Final = re.compile(r"(?:[\w+/-]{4})*(?:[\w+/-]{2,3})?={0,2}", re.ASCII)
 
 
@@ -204,12 +206,32 @@ class Check:
             rules[dict].append(self._map_rule())
         return rules
 
+    def _are_all_free(self, values: list[Any]) -> bool:
+        """Whether the classes of values and their parts show that they are valid. Works column by column."""
+        kinds = set(map(type, values)) - self.free
+        if not kinds or len(values) < _COLUMN_ITEMS_MIN or not kinds <= self._kinds:
+            return not kinds
+        others = [value for value in values if type(value) in kinds]
+        if kinds == {list} and self._schema.keys() <= {"type", "items", "default"}:
+            return self._parts["items"]._are_all_free(list(itertools.chain(*others)))
+        is_simple = self._schema.keys() <= {"type", "properties", "required", "default"}
+        if kinds != {dict} or not is_simple or self._schema.get("required"):
+            return False
+        columns = ((check, [it[key] for it in others if key in it]) for key, check in self._parts.items())
+        return all(check._are_all_free(column) for check, column in columns)
+
+    @functools.cached_property
+    def _parts(self) -> dict[str, Check]:
+        """The checks of a map's properties, or else that of a list's items."""
+        parts = self._schema.get("properties") or {"items": self._schema.get("items", True)}
+        return {key: self._part(part) for key, part in parts.items()}
+
     def _list_rule(self) -> _Rule:
         first = list(map(self._part, self._schema.get("prefixItems", ())))
         rest = self._part(self._schema.get("items", True))
 
         def rule(items: list[Any]) -> None:
-            if not first and rest.free.issuperset(map(type, items)):
+            if not first and rest._are_all_free(items):
                 return
             for n, item in enumerate(items):
                 try:

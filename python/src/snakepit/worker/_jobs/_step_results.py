@@ -17,7 +17,7 @@ from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.session_v1_pb2 import StepResult
 from snakepit._running import has_safe_defaults
-from snakepit._tools import _conforming, _exact
+from snakepit._tools import _conforming
 from snakepit._tools._durable import mark_final
 from snakepit._values import _arrays, _encoding, _tool_values
 from snakepit._values._misfit import MisfitError
@@ -106,6 +106,9 @@ class StepResults:
             return _former_results.read(self._returns, result)
         with self.final_errors:
             if url.startswith(_URL_PREFIX):
+                # Workers whose steps return only JSON start sooner.
+                from snakepit._tools import _exact
+
                 text, (description, has_fitted) = _unpack(result)
                 value = _exact.restore(_encoding.decode_json(text), description, self._returns.parsed)
             else:
@@ -130,6 +133,8 @@ class StepResults:
 
     def _take(self, value: Any) -> tuple[Part, Any]:
         """The step has had its effect, so a value that can't be restored is stored as its plain JSON."""
+        from snakepit._tools import _exact
+
         encode = functools.partial(
             _encoding.encode_json, name=self._returns.subject, hook=_encoding.mark_array
         )

@@ -188,7 +188,9 @@ def test_a_new_thread_is_sealed(chat: Chat, nodes: Nodes) -> None:
     assert chat.history() == [secret, *TURN[1:]]
     assert not is_logged(nodes, secret)
     chat.seal()
-    with pytest.raises(errors.SnakepitError, match="sealed for another subject"):
+    # A graph reads its thread before it writes, so its error could quote that subject's data.
+    refusal = "Invalid: details withheld" if chat.kind == "graph" else "sealed for another subject"
+    with pytest.raises(errors.SnakepitError, match=refusal):
         chat.ask().result()
     with SnakepitSaver(nodes.cluster.endpoints) as saver:
         saver.copy_thread(chat.outside.path, secret[:8])

@@ -52,7 +52,14 @@ def test_an_earlier_job_gets_the_guess_of_the_library(path: str) -> None:
 @pytest.mark.usefixtures("earlier")
 def test_an_earlier_job_gets_only_the_types_of_an_entire_argument() -> None:
     pd.testing.assert_frame_equal(send(pd.DataFrame, "job argument", VISITS), VISITS)
-    pd.testing.assert_frame_equal(send(pd.DataFrame, "dataclass", VISITS), GUESSED)
+    seen: list[pd.DataFrame] = []
+
+    def take(tables: list[pd.DataFrame]) -> None:
+        seen.extend(tables)
+
+    with testing.connect([take]) as client:
+        client.submit(take, tables=[VISITS]).result()
+    pd.testing.assert_frame_equal(seen[0], GUESSED)
 
 
 class Report(pydantic.BaseModel, arbitrary_types_allowed=True):

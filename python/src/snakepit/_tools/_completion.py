@@ -119,7 +119,7 @@ class _Completer:
                 reason = (
                     f"has a field {min(changed)} that changes without its hidden field {details['lost'][0]}"
                 )
-                raise MisfitError(reason, "make that an ordinary field")
+                raise MisfitError(reason, "use an ordinary field if the log may keep it")
             # Where the receiver's class has no such attribute, reading it fails anyway.
             record.lose(value, (record.split(value)[1].keys() | record.fields.keys()) & set(details["lost"]))
 

@@ -119,5 +119,5 @@ class _Guard:
 
 
 def _error(subject: str, reason: str) -> Invalid:
-    hint = "make it an ordinary field, or load it in the step or tool that needs it"
+    hint = "load it in the step or tool that needs it, or use an ordinary field if the log may keep it"
     return mark_final(Invalid(f"{subject} was neither sent nor stored, because {reason}; {hint}", hint=hint))

@@ -222,7 +222,7 @@ def warn_of_unstored(step: str, changes: list[Change]) -> None:
         if _loses_field(change):
             warn_early(
                 f"the step {step} changed an excluded field in deps, which a replay can't read",
-                hint="make it an ordinary field, or load it in the tool that needs it",
+                hint="load it in the tool that needs it, or use an ordinary field if the log may keep it",
             )
         elif "is_data" in change and "snapshot" not in change:
             outcome = "fails the job" if change["is_data"] else "goes on without it"

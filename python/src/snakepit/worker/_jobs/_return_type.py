@@ -84,7 +84,7 @@ class FinalErrors:
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if isinstance(error, (MisfitError, RecursionError)):
             misfit = error if isinstance(error, MisfitError) else MisfitError("contains itself")
-            hint = "correct its return type; if that has changed, rename the step"
+            hint = "correct its return type, or undo the change to it; a renamed step would run again"
             raise mark_final(Invalid(misfit.as_invalid(self._subject).message, hint=hint)) from None
         if isinstance(error, Invalid):
             raise mark_final(error) from None

@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import importlib
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -241,7 +242,7 @@ def test_a_job_counts_only_with_the_result_of_ten_steps(bench, count):
         async def call(self, session, text):
             for _ in range(count):
                 text = chats.digest(text)
-            assert len(text) == 256
+            assert len(text) == chats.STEP_CHARS
             return text
 
     with contextlib.nullcontext() if count == 10 else pytest.raises(ValueError, match="differs"):
@@ -250,26 +251,36 @@ def test_a_job_counts_only_with_the_result_of_ten_steps(bench, count):
 
 def test_rivals_share_our_measurements_and_a_failure_costs_only_its_round(bench, monkeypatch, tmp_path):
     chat, measured = bench("singles.chat"), []
-    options = chat.read_flags(argparse.ArgumentParser(), ["binary", "--rows", "steps", "--callers", "1"])
+    words = "binary --rows steps --callers 1 --rounds 3 --also old=binary,python"
+    options = chat.read_flags(argparse.ArgumentParser(), words.split())
+    rates = {"snakepit": 6, "restate": 3, "dbos": 2, "old": 1.5}
 
     def measure(system, number, cell, duration_s):
         measured.append(system.name)
         if (system.name, number) == ("dbos", 0):
             raise SystemExit("error: it broke")
-        rate = 10**number * {"snakepit": 6, "dbos": 2, "restate": 3}[system.name]
-        result = {"operations_per_s": rate, "latency_us": {"p50": 1000}, "counts": Counter(entries=12)}
+        result = {"operations_per_s": 10**number * rates[system.name], "latency_us": {"p50": 1000}}
+        result["cpu_us"] = {"client": 100, "servers": 2000, "workers": 1000}
+        if system.name == "snakepit":
+            result |= {"counts": Counter(entries=12), "memory_mb": 90}
         return {"round": number + 1, "others_cores": 0, "result": result}
 
     monkeypatch.setattr(chat, "measure", measure)
     with contextlib.ExitStack() as stack:
         systems = chat.Systems(options, tmp_path, stack)
-        for name in ("snakepit", "dbos", "restate"):
+        for name in rates:
             systems.installed[name] = SimpleNamespace(name=name, start=str, stop=str, pids=list)
         lines = chat.compare(systems, *chat.workloads(options))
-    order = ["snakepit", "dbos", "restate"]
-    assert measured == [*order, *reversed(order), *order]
-    assert lines[2].endswith("| 12.00; 0.00 | dbos | 110.0/s, 1.0 ms, 1 at once | 3.00 (3.00 to 3.00) |")
-    assert lines[3].endswith("| 2.00 (2.00 to 2.00) |")
+    assert measured == [*rates, *reversed(rates), *rates]
+    assert [(cells[1], cells[3], cells[5]) for cells in (line.split(" | ") for line in lines[2:7])] == [
+        ("snakepit", "restate", "2.00 (2.00 to 2.00) |"),
+        ("snakepit", "dbos", "3.00 (3.00 to 3.00) |"),
+        ("snakepit", "old", "4.00 (4.00 to 4.00) |"),
+        ("old", "restate", "0.50 (0.50 to 0.50) |"),
+        ("old", "dbos", "0.75 (0.75 to 0.75) |"),
+    ]
+    assert "| dbos | 110.0/s, 1.0 ms, 1 at once |" in lines[3]
+    assert lines[10].endswith("100 sessions | snakepit | 0.10 | 2.00 | 1.00 | 3.10 | 12.00 | 0.00 | 90 |")
     assert systems.problems == ["dbos, round 1: it broke"]
 
 
@@ -280,4 +291,52 @@ def test_a_turn_counts_in_the_window_of_its_arrival(bench):
         "| 20 | 1 | 500 | 500 | node 3 at 25 s |",
         "",
         "The worst window's p99 is 4.00 times the best one's (2000 and 500 ms).",
+    ]
+
+
+def documented_operations():
+    """The commands, the routes, and the methods of the client and of what it returns."""
+    reference = SCRIPTS.parent / "docs/reference"
+    commands = re.findall(r"(?m)^snakepit ([a-z -]+) \[OPTIONS\]", (reference / "cli.md").read_text())
+    routes = re.findall(
+        r"(?m)^(\w+ /v1/\S+) is ", (SCRIPTS.parent / "cluster-tests/interface/http.txt").read_text()
+    )
+    methods = r"(?m)^#+ Method `?((?:Client|Session|Job|Programs)\.\w+)"
+    groups = commands, routes, re.findall(methods, (reference / "python-api.md").read_text())
+    assert all(groups)
+    return {name for group in groups for name in group}
+
+
+def test_the_sweep_has_each_documented_operation_or_a_reason(bench):
+    sweep, used = bench("singles.sweep"), set()
+    for operation in sweep.OPERATIONS.values():
+        assert operation.keys() <= {*sweep.INTERFACES, "setup", "until", "linear"}
+        calls = re.findall(r"\b(client|session|job|programs)\.(\w+)\(", operation.get("python", ""))
+        used |= {f"{receiver.title()}.{method}" for receiver, method in calls}
+        used |= {" ".join(operation.get("cli", "").split()[:count]) for count in (1, 2)}
+        used.add(
+            re.sub(
+                r"(/v1/(call|stream|submit))/\w+", r"\1", re.split(r"\?| \{", operation.get("http", ""))[0]
+            )
+        )
+    left_out = {name for names in sweep.LEFT_OUT.values() for name in names}
+    assert documented_operations() - used == left_out
+
+
+def test_the_sweep_finds_growth_beyond_the_answer_and_a_slow_interface(bench):
+    sweep = bench("singles.sweep")
+    # The CPU time at both sizes, and the growth of the answer.
+    measured = {
+        ("Read a variable", "python"): (1, 1, 1),
+        ("Read a variable", "cli"): (20, 20, 1),
+        ("List variables", "python"): (11, 101, 10),
+        ("List variables", "cli"): (60, 420, 10),
+        ("List a few variables", "python"): (3, 21, 1),
+        ("Verify the log", "cli"): (120, 1020, 1),
+    }
+    small = {key: sweep.Cost(cpu_ms, 0, 100) for key, (cpu_ms, _, _) in measured.items()}
+    large = {key: sweep.Cost(cpu_ms, 0, 100 * growth) for key, (_, cpu_ms, growth) in measured.items()}
+    assert sorted(sweep.findings(small, large), reverse=True) == [
+        (300, "List variables, through cli, is slower than through python: 420 ms instead of 120"),
+        (18, "List a few variables, through python, grows faster than its answer: 21 ms instead of 3"),
     ]

@@ -74,6 +74,12 @@ def used_s(roots: Iterable[int]) -> float:
     return sum(process.used_s for process in tree(roots))
 
 
+def clock_s(pid: int) -> float:
+    """Return the processor time of one running process. Unlike `used_s`, it is finer than a tick."""
+    # The clock's id, as clock_getcpuclockid(3) computes it.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 def is_running(pid: int) -> bool:
     """Return whether a process is running."""
     process = stat(pid)
@@ -173,10 +179,11 @@ def undisturbed() -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def output_of(command: list[Any], *, user: str | None = None) -> str:
+def output_of(command: list[Any], *, user: str | None = None, env: Mapping[str, str] | None = None) -> str:
     """Run a program and return its output. If it fails, exit with its error."""
     words = [str(word) for word in command]
-    result = subprocess.run(words, capture_output=True, text=True, check=False, **_as_user(user))
+    options = {"env": os.environ | (env or {}), **_as_user(user)}
+    result = subprocess.run(words, capture_output=True, text=True, check=False, **options)
     if result.returncode != 0:
         raise SystemExit(f"error: {' '.join(words[:3])} failed\n{result.stderr.strip()}")
     return str(result.stdout)

@@ -9,9 +9,8 @@ from snakepit import AsyncTransaction, Transaction, durable, tool
 from snakepit.integrations.pydantic_ai import chat_turn
 
 from bench_lib.programs import agent
-from bench_lib.programs.chats import HISTORIES, choose_event_loop
+from bench_lib.programs.chats import HISTORIES
 
-choose_event_loop()
 AGENT = agent.create(agent.weather)
 
 

@@ -16,10 +16,8 @@ from snakepit import (
     workflow,
 )
 
-from bench_lib.programs import step_tools
-from bench_lib.programs.chats import STEPS, chain, choose_event_loop, digest, message, model
-
-choose_event_loop()
+from bench_lib.programs import orders, step_tools
+from bench_lib.programs.chats import STEPS, chain, digest, message, model
 
 
 @durable(serial=True, retries=3, timeout_s=120, rate="100000/s")
@@ -63,7 +61,7 @@ def atomic(session: Transaction, text: str) -> int:
 
 @step(each_call=True)
 def work(text: str) -> str:
-    """Return 256 bytes."""
+    """Return a short text."""
     return digest(text)
 
 
@@ -75,7 +73,7 @@ def workflow_steps(text: str) -> str:
 
 @step(each_call=True)
 async def async_work(text: str) -> str:
-    """Return 256 bytes."""
+    """Return a short text."""
     return digest(text)
 
 
@@ -85,6 +83,33 @@ async def async_steps(text: str) -> str:
     for _ in range(STEPS):
         text = await async_work(text)
     return text
+
+
+@step(each_call=True)
+def advance(order: orders.Order) -> orders.Order:
+    """Return a model."""
+    return orders.advance(order)
+
+
+@workflow
+def model_steps(text: str) -> str:
+    """Pass a model through ten steps."""
+    return chain(advance, orders.create(text)).id
+
+
+@step(each_call=True)
+async def async_advance(order: orders.Order) -> orders.Order:
+    """Return a model."""
+    return orders.advance(order)
+
+
+@workflow
+async def async_model_steps(text: str) -> str:
+    """Pass a model through ten async steps."""
+    order = orders.create(text)
+    for _ in range(STEPS):
+        order = await async_advance(order)
+    return order.id
 
 
 @durable

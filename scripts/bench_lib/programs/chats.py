@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 import base64
 import hashlib
-import os
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from bench_lib.programs import steps
 from bench_lib.programs.driver import SteadyWindow, Window, quantile_us
 
+T = TypeVar("T")
 MODEL_S = 0.2
 TOKENS = 50
 MESSAGE_CHARS = 500
@@ -26,20 +26,14 @@ IDLE_S = 0.05
 HISTORIES = dict.fromkeys(("stream", "drafts", *IDLE_OPS), 20) | {"agent": 40}
 # The time for each token, for the operations that stream.
 TOKEN_S = dict.fromkeys(HISTORIES, MODEL_S / TOKENS) | {"paced": 0.02}
-# The operations that run a job of durable steps, without a session.
-STEP_OPS = ("workflow", "async", "durable")
+# The operations that run a job of durable steps. The steps pass on a short text, or a model of `orders`.
+STEP_OPS = ("workflow", "async", "model", "async_model", "durable")
 STEPS = 10
-STEP_BYTES = 256
+STEP_CHARS = 16
+# Stands for the session of a job that has none.
+NO_SESSION = "none"
 # Sessions that are filled at the same time.
 BATCH = 100
-
-
-def choose_event_loop() -> None:
-    """In an adapter, run the tools on uvloop if the pool asks for it."""
-    if os.environ.get("BENCH_UVLOOP"):
-        import uvloop
-
-        asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
 
 
 def message(role: str, content: str = "") -> dict[str, str]:
@@ -57,14 +51,14 @@ async def model(messages: Sequence[Mapping[str, str]], op: str) -> AsyncIterator
 
 def digest(text: str) -> str:
     """Do the work of one durable step. Each gets the previous result, so the last one depends on all."""
-    return base64.b64encode(hashlib.shake_128(text.encode()).digest(STEP_BYTES * 3 // 4)).decode()
+    return base64.b64encode(hashlib.shake_128(text.encode()).digest(STEP_CHARS * 3 // 4)).decode()
 
 
-def chain(step: Callable[[str], str], text: str) -> str:
-    """Pass a text through all steps of a job."""
+def chain(step: Callable[[T], T], value: T) -> T:
+    """Pass a value through all steps of a job."""
     for _ in range(STEPS):
-        text = step(text)
-    return text
+        value = step(value)
+    return value
 
 
 class Chats:
@@ -78,6 +72,9 @@ class Chats:
         self.turn_messages = 4 if op == "agent" else 2
         # How long each turn of `IDLE_OPS` has waited for its first token.
         self.first_tokens_s: list[float] = []
+
+    async def open(self, session: str) -> None:
+        """Open what a chat keeps between its turns, unless it is open."""
 
     async def close(self) -> None:
         """Release what the turns of a measurement have opened."""
@@ -114,6 +111,7 @@ class Chats:
             if op in STEP_OPS and result != chain(digest, text):
                 raise ValueError("the job's result differs from that of its steps")
             return time.perf_counter()
+        await self.open(session)
         if op in IDLE_OPS:
             await asyncio.sleep(IDLE_S)
         started, first, tokens = time.perf_counter(), 0.0, []
@@ -150,8 +148,10 @@ class Runner(steps.Runner):
         await asyncio.gather(*(create(sessions[first::BATCH]) for first in range(BATCH)))
 
     async def measure(self, clients: int, window: Window) -> dict[str, Any]:
-        """Run the prepared load. Jobs of steps have no session, so only their results are checked."""
-        load = steps.Load(self.load.service, ["none"], [0]) if window.op in STEP_OPS else self.load
+        """Run the prepared load. Jobs of steps write to no session, so only their results are checked."""
+        load = self.load
+        if window.op in STEP_OPS:
+            load = steps.Load(load.service, load.sessions or [NO_SESSION], [])
         client = cast("Chats", load.service)
         try:
             result = await load.run(clients, SteadyWindow(window))

@@ -17,7 +17,7 @@ import pydantic_ai as ai
 from dbos import DBOS  # type: ignore[import-not-found]
 from pydantic_ai.durable_exec.dbos import DBOSDurability
 
-from bench_lib.programs import agent
+from bench_lib.programs import agent, orders
 from bench_lib.programs.chats import HISTORIES, chain, digest, message, model
 from bench_lib.programs.postgres_chats import APPEND, ChatService
 
@@ -55,8 +55,8 @@ class DbosService(ChatService):
                 yield token
 
     async def _handle(self, handler: str, session: str, text: str) -> object:
-        if handler == "workflow":
-            return await asyncio.wrap_future(THREADS.submit(workflow_steps, text))
+        if workflow := {"workflow": workflow_steps, "model": model_steps}.get(handler):
+            return await asyncio.wrap_future(THREADS.submit(workflow, text))
         if text != "agent":
             return await super()._handle(handler, session, text)
         length, _ = await self.last(session, 1)
@@ -70,7 +70,7 @@ app = DbosService()
 
 @DBOS.step()  # type: ignore[untyped-decorator]
 def work(text: str) -> str:
-    """Return 256 bytes."""
+    """Return a short text."""
     return digest(text)
 
 
@@ -78,6 +78,16 @@ def work(text: str) -> str:
 def workflow_steps(text: str) -> str:
     """Run ten steps. An async workflow would switch threads for each database access."""
     return chain(work, text)
+
+
+advance = DBOS.step()(orders.advance)
+
+
+@DBOS.workflow()  # type: ignore[untyped-decorator]
+def model_steps(text: str) -> str:
+    """Pass a model through ten steps."""
+    order: orders.Order = chain(advance, orders.create(text))
+    return order.id
 
 
 async def write_tokens(tokens: AsyncIterable[str]) -> str:

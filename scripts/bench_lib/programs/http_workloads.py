@@ -94,8 +94,8 @@ class RestateChats(Chats):
         yield await self._post(session, self.op, text)
 
     def _url(self, session: str, handler: str) -> str:
-        if handler == "workflow":
-            return f"{next(self.next_urls)}/Jobs/workflow"
+        if handler in chats.STEP_OPS:
+            return f"{next(self.next_urls)}/Jobs/{handler}"
         return super()._url(session, handler)
 
 

@@ -6,8 +6,14 @@ import time
 from typing import Any
 
 import restate  # type: ignore[import-not-found]
+from restate.serde import JsonSerde, PydanticJsonSerde  # type: ignore[import-not-found]
 
+from bench_lib.programs import orders
 from bench_lib.programs.chats import HISTORIES, STEPS, digest, message, model
+
+# Without a serializer, the SDK inspects the function's signature in every step.
+AS_JSON = restate.RunOptions(serde=JsonSerde())
+AS_ORDER = restate.RunOptions(serde=PydanticJsonSerde(orders.Order))
 
 
 async def step(context: Any, text: str) -> int:
@@ -36,7 +42,7 @@ async def stream(context: Any, text: str) -> str:
     async def answer() -> str:
         return "".join([token async for token in model([*history, message("user", text)], "stream")])
 
-    reply: str = await context.run_typed("model", answer)
+    reply: str = await context.run_typed("model", answer, AS_JSON)
     # Restate sends the whole state with each call, so it keeps only what the model reads.
     context.set("chat", [*history, message("user", text), message("assistant", reply)][-20:])
     context.set("count", (await context.get("count") or 0) + 1)
@@ -52,20 +58,34 @@ async def fill(context: Any, _text: str) -> int:
 
 
 async def work(text: str) -> str:
-    """Return 256 bytes. A sync function would cost a switch to another thread."""
+    """Return a short text. A sync function would cost a switch to another thread."""
     return digest(text)
 
 
 async def workflow(context: Any, text: str) -> str:
     """Run ten steps. A service's handler is durable too, without the keyed state of a `restate.Workflow`."""
     for _ in range(STEPS):
-        text = await context.run_typed("work", work, text=text)
+        text = await context.run_typed("work", work, AS_JSON, text=text)
     return text
+
+
+async def advance(order: orders.Order) -> orders.Order:
+    """Return a model."""
+    return orders.advance(order)
+
+
+async def model_workflow(context: Any, text: str) -> str:
+    """Pass a model through ten steps."""
+    order = orders.create(text)
+    for _ in range(STEPS):
+        order = await context.run_typed("advance", advance, AS_ORDER, order=order)
+    return order.id
 
 
 jobs = restate.Service("Jobs")
 jobs.handler()(quick)
 jobs.handler()(workflow)
+jobs.handler(name="model")(model_workflow)
 steps = restate.VirtualObject("Steps")
 steps.handler()(step)
 steps.handler()(count)

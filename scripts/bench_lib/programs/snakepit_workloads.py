@@ -107,7 +107,8 @@ class Chats(chats.Chats):
     async def call(self, session: str, text: str) -> object:
         """Call the tool. For a durable one, this submits a job and waits for its result."""
         if self.op in chats.STEP_OPS:
-            return (await self.client.call(f"{self.op}_steps", text=text)).value
+            where = None if session == chats.NO_SESSION else session
+            return (await self.client.call(f"{self.op}_steps", where, text=text)).value
         return await self.client.call(self.op, session, text=text)
 
     def tokens(self, session: str, text: str) -> AsyncIterator[str]:
@@ -122,6 +123,12 @@ class DraftChats(Chats):
         super().__init__(client, op)
         self.watches: dict[str, AsyncWatch] = {}
 
+    async def open(self, session: str) -> None:
+        """Watch the chat."""
+        if session not in self.watches:
+            watch = self.client.session(session).watch("chat", initial=False, drafts=True)
+            self.watches[session] = await watch.__aenter__()
+
     async def close(self) -> None:
         """Close the watches, which would slow the next measurement down."""
         for watch in self.watches.values():
@@ -129,10 +136,7 @@ class DraftChats(Chats):
 
     async def tokens(self, session: str, text: str) -> AsyncIterator[str]:
         """Submit a turn, and follow its draft until the list has the answer."""
-        chat = self.client.session(session)
-        if session not in self.watches:
-            self.watches[session] = await chat.watch("chat", initial=False, drafts=True).__aenter__()
-        await chat.submit("workflow_answer", text=text, op=self.op)
+        await self.client.session(session).submit("workflow_answer", text=text, op=self.op)
         shown = 0
         async with asyncio.timeout(TURN_TIMEOUT_S):
             async for update in self.watches[session]:

@@ -27,12 +27,12 @@ MODULES = {
     "round_trips": "the network round trips of a job; needs root",
     "sessions": "listings, memory and a restart with a million sessions",
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",
-    "shop": "read-only commands and console pages with ten times the orders, and a large shop's faults",
+    "shop": "the time and memory of audits with up to 40,000 orders, and a large shop's faults",
+    "sweep": "every documented operation through Python, the CLI, HTTP and MCP, with ten times the data",
     "uploads": "the server CPU time for uploads of 1 and 10 MB, beside a form in FastAPI",
     "values": "the CPU time for models, tables and steps in Python, beside the previous release",
     "waiting": "idle CPU, writes and wakes beside many jobs that wait for a variable",
     "web": "calls over HTTP and MCP, and the pages of the console",
-    "workflows": "the time of a workflow with ten times the steps or children",
 }
 STORAGE = ("--package=snakepit-storage", "--features=jemalloc")
 # Examples of the storage crate: the arguments and the subject.
@@ -79,7 +79,8 @@ def add_project(parser: argparse.ArgumentParser) -> None:
 
     add_binary(parser)
     add = parser.add_argument
-    add("--workers", type=int, default=len(os.sched_getaffinity(0)), help="workers per node (one per core)")
+    text = "a setting of the project, such as size=2 or affinity=none; repeatable"
+    add("--set", action="append", default=[], metavar="KEY=VALUE", help=text)
     text = "an environment variable for the nodes, such as a setting; repeatable"
     add("--env", type=variable, action="append", default=[], metavar="NAME=VALUE", help=text)
 

@@ -163,6 +163,6 @@ def main(parser: argparse.ArgumentParser) -> None:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=TEMPORARY)))
         port = _ports.reserve_base(NODES, stack)
-        cluster = Project(Path(flags.binary).resolve(), port, flags.workers, dict(flags.env))
+        cluster = Project(Path(flags.binary).resolve(), port, dict(flags.env), flags.set)
         stack.enter_context(running(cluster, folder, keep=False))
         asyncio.run(measure(cluster, flags))

@@ -12,6 +12,7 @@ import asyncio
 import itertools
 import random
 import signal
+import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Sequence
@@ -139,6 +140,7 @@ def main(parser: argparse.ArgumentParser) -> None:
     """Start a cluster, and measure it."""
     add_project(parser)
     add = parser.add_argument
+    add("--python", default=sys.executable, help="the workers' Python, if the binary is another release's")
     add("--idle", type=float, default=5.0, help="seconds without a backlog (5)")
     add("--jobs", type=int, default=1200, help="slow jobs; 0 skips them (1200)")
     add("--rows", nargs="+", choices=SLOW_ROWS, default=SLOW_ROWS, help="their tool (all three)")
@@ -152,9 +154,10 @@ def main(parser: argparse.ArgumentParser) -> None:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=TEMPORARY)))
         port = _ports.reserve_base(NODES, stack)
         binary = Path(flags.binary).resolve()
-        cluster = Project(binary, port, flags.workers, dict(flags.env), module="backlog_tools")
-        if flags.unpaced:
-            cluster.settings["slots_for_calls"] = 1
+        settings = [*flags.set, *(["slots_for_calls=1"] if flags.unpaced else [])]
+        cluster = Project(
+            binary, port, dict(flags.env), settings, module="backlog_tools", packages=(), python=flags.python
+        )
         stack.enter_context(running(cluster, folder, keep=False))
         batch = stack.enter_context(connect(cluster.endpoints, timeout_s=TIMEOUT_S))
         asyncio.run(measure(cluster, batch, flags))

@@ -1,8 +1,8 @@
 """Compare a streamed LLM chat, durable steps and failover with other systems, all with three copies.
 
-The default rows are the README's table, and take about 15 minutes. Snakepit has the defaults of a project,
-except that its tools run on uvloop, as the other systems' code does. Each round measures every system once,
-while the others are stopped or suspended. The first run installs the other systems outside the clone.
+The default rows are the README's table, and take about an hour. Snakepit runs a project with default
+settings, deployed to a local cluster. Each round measures every system once, while the others are stopped or
+suspended. The first run installs the other systems outside the clone.
 docs/reference/benchmarks.md describes the workloads.
 """
 
@@ -16,6 +16,7 @@ import sys
 import tempfile
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -25,7 +26,7 @@ from snakepit._local import _ports
 from bench_lib import outage
 from bench_lib.cells import Cell
 from bench_lib.host import machine, processes
-from bench_lib.programs.chats import IDLE_OPS, MESSAGE_CHARS, STEP_BYTES, TOKEN_S
+from bench_lib.programs.chats import IDLE_OPS, MESSAGE_CHARS, STEP_CHARS, STEP_OPS, TOKEN_S
 from bench_lib.singles import add_project
 from bench_lib.systems import postgres, snakepit
 from bench_lib.systems.asgi import WebLoad
@@ -36,7 +37,7 @@ from bench_lib.systems.stepper import SnakepitLoad, Stepper
 from bench_lib.systems.system import measure_cell, running, say
 from bench_lib.tables.ratios import in_turn, ratio
 from bench_lib.tables.report import Run, Series, markdown
-from bench_lib.tables.sessions import CELLS, cell_of
+from bench_lib.tables.sessions import CELLS, SESSIONS_OF_ONE, cell_of
 
 PYDANTIC_AI = "pydantic-ai-slim==2.84.0"
 # What the services on Postgres need. Each has the module NAME_chats in `bench_lib.programs`.
@@ -51,10 +52,26 @@ PACKAGES = {
     ),
 }
 RIVALS = ("postgres", "restate", "langgraph", "dbos", "etcd")
-ROWS = ("stream", "stream-http", "drafts", "steps", "async-steps", "durable", "agent", "tools", "failover")
+# For each row of steps: its title, our operation, and that of the other engines, which have one best style.
+STEP_ROWS = {
+    "async-steps": ("Ten async steps", "async", "workflow"),
+    "steps": ("Ten sync steps", "workflow", "workflow"),
+    "async-models": ("Ten async steps with a model", "async_model", "model"),
+    "models": ("Ten sync steps with a model", "model", "model"),
+    "durable": ("Ten steps without a journal", "durable", "workflow"),
+}
+ROWS = ("stream", "stream-http", "drafts", "first-token", *STEP_ROWS, "agent", "atomic", "tools", "failover")
+DEFAULT_ROWS = "stream,drafts,first-token,async-steps,steps,async-models,models,atomic,failover"
+TOOL_BYTES = 256
 # The number of streamed chats at which each system is fastest on two cores.
 CHATS = {"snakepit": 500, "postgres": 500, "restate": 500, "langgraph": 250, "dbos": 31}
-HEADER = "Workload | Snakepit | Entries; requests | Compared with | Its result | Ratio"
+RATIOS = "Workload | System | Result | Compared with | Its result | Ratio"
+COSTS = "Load | System | CPU of client (ms) | Servers | Workers | Total | Entries | Requests | Node (MB)"
+MERGING = (
+    "Snakepit sends a turn's first token at once, and merges those that follow within 40 ms into one message."
+    " The service on Postgres and LangGraph send each token by itself. DBOS merges {dbos_tokens} tokens into"
+    " one write, and Restate sends only the whole answer."
+)
 
 
 class Side(NamedTuple):
@@ -85,26 +102,40 @@ def workloads(flags: argparse.Namespace) -> Iterator[list[Comparison]]:
     services = selected(*(chats(name, count) for name, count in flags.chats.items()))
     count = flags.chats["snakepit"]
     turn, dbos = chats("snakepit", count), [side for side in services if side.system == "dbos"]
-    idle_turn, idle_drafts = chats("snakepit", 1, "idle-stream"), chats("snakepit", 1, "idle-drafts")
+    service = [side for side in services if side.system == "postgres"]
+    idle_turn, idle_drafts = (Cell(op, 1, sessions=SESSIONS_OF_ONE) for op in IDLE_OPS)
+    idle_service = selected(Side("postgres", idle_turn))
     streams = [
-        Comparison("stream", "Streamed chat", turn, services),
+        Comparison("stream", "Streamed turn", turn, services),
         Comparison("stream-http", "The same through HTTP", chats("web", count), services),
-        Comparison("drafts", "The same as a workflow", chats("snakepit", count, "drafts"), [turn, *dbos]),
-        Comparison("drafts", "Its first token, when idle", idle_drafts, [idle_turn]),
+        Comparison("drafts", "The same as a workflow", chats("snakepit", count, "drafts"), service + dbos),
+        Comparison("first-token", "First token, when idle", Side("snakepit", idle_turn), idle_service),
+        Comparison("first-token", "That of a workflow", Side("snakepit", idle_drafts), idle_service),
     ]
     steps = []
     for callers in flags.callers:
-        engines = selected(*(Side(name, Cell("workflow", callers)) for name in ("dbos", "restate")))
-        for row, op in (("steps", "workflow"), ("async-steps", "async"), ("durable", "durable")):
-            steps.append(Comparison(row, f"Ten steps, {op}", Side("snakepit", Cell(op, callers)), engines))
+        sessions = SESSIONS_OF_ONE if callers == 1 else 0
+        for row, (title, ours, theirs) in STEP_ROWS.items():
+            cell = Cell(theirs, callers, sessions=sessions)
+            engines = selected(Side("restate", cell), Side("dbos", cell))
+            steps.append(Comparison(row, title, Side("snakepit", cell._replace(op=ours)), engines))
     agent = Comparison("agent", "Agent", chats("agent", 31, "agent"), selected(chats("dbos", 62, "agent")))
     tools = []
-    for cell in (cell_of("many", "plain"), *(cell_of(name, "atomic") for name in CELLS)):
-        title = f"{cell.op.title()} tool, sessions: {cell.sessions}"
-        tools.append(Comparison("tools", title, Side("snakepit", cell), selected(Side("postgres", cell))))
+    for name, op in (*((name, "atomic") for name in CELLS), ("many", "plain")):
+        cell = cell_of(name, op)
+        row = "atomic" if op == "atomic" and name != "shared" else "tools"
+        title = f"{op.title()} tool, sessions: {cell.sessions}"
+        tools.append(Comparison(row, title, Side("snakepit", cell), selected(Side("postgres", cell))))
     for group in (streams, steps, [agent], tools):
         if plans := [plan for plan in group if plan.row in flags.rows]:
-            yield plans
+            yield [each for plan in plans for each in with_builds(plan, list(flags.also))]
+
+
+def with_builds(plan: Comparison, builds: Sequence[str]) -> list[Comparison]:
+    """Compare other builds of Snakepit with this one, and with its rivals."""
+    sides = [Side(name, plan.ours.cell) for name in builds if plan.ours.system == "snakepit"]
+    others = [plan._replace(ours=side) for side in sides if plan.theirs]
+    return [plan._replace(theirs=plan.theirs + sides), *others]
 
 
 def cells_by_system(plans: Sequence[Comparison]) -> dict[str, list[Cell]]:
@@ -127,8 +158,8 @@ class Systems:
     def install(self, name: str) -> None:
         """Install a system's packages, without starting it."""
         port = _ports.reserve_base(3, self.stack)
-        project = (self.flags.binary, port, self.flags.workers, dict(self.flags.env))
-        uvloop = self.flags.loop == "uvloop"
+        binary, python = self.flags.also.get(name, (self.flags.binary, sys.executable))
+        project = partial(snakepit.Project, binary, port, dict(self.flags.env), self.flags.set, python=python)
         system: Stepper
         if name in PACKAGES:
             system = postgres.Postgres(port, "chats", PACKAGES[name])
@@ -136,17 +167,14 @@ class Systems:
             system.application = f"{name}_chats"
             system.env = {"BENCH_DBOS_TOKENS": str(self.flags.dbos_tokens), "LANGSMITH_TRACING": "false"}
         elif name == "restate":
-            system = Restate(port, "restate-chats")
+            system = Restate(port, "restate-chats", self.flags.restate_workers)
         elif name == "web":
-            system = WebLoad(name, "web", snakepit.Project(*project, uvloop=uvloop))
+            system = WebLoad(name, "web", project())
         elif name == "agent":
-            nodes = snakepit.Project(*project, module="agent_tools", packages=[PYDANTIC_AI], uvloop=uvloop)
-            system = SnakepitLoad(name, "chats", nodes)
+            system = SnakepitLoad(name, "chats", project(module="agent_tools", packages=[PYDANTIC_AI]))
         else:
-            nodes = snakepit.Project(*project, uvloop=uvloop)
-            if self.flags.affinity:
-                nodes.settings["affinity"] = self.flags.affinity
-            system = SnakepitLoad(name, "chats", nodes)
+            system = SnakepitLoad(name, "chats", project())
+            system.python = Path(python)
         self.installed[name] = system
 
     @contextlib.contextmanager
@@ -181,7 +209,7 @@ class Systems:
 
 def measure(system: Stepper, number: int, cell: Cell, duration_s: float) -> Run:
     """Measure a side once, and print its costs, which drift less than its speed. Exit on wrong results."""
-    value_bytes = MESSAGE_CHARS if cell.op in TOKEN_S else STEP_BYTES
+    value_bytes = MESSAGE_CHARS if cell.op in TOKEN_S else STEP_CHARS if cell.op in STEP_OPS else TOOL_BYTES
     flags = argparse.Namespace(value_bytes=value_bytes, warmup=min(1.0, duration_s / 3), duration=duration_s)
     system.prepare(cell)
     if isinstance(system, SnakepitLoad):
@@ -205,8 +233,21 @@ def compare(systems: Systems, plans: Sequence[Comparison]) -> list[str]:
                 for cell in cells[name]:
                     runs[Side(name, cell)].append(measure(system, number, cell, systems.flags.duration))
     worst = max((run["others_cores"] for series in runs.values() for run in series), default=0.0)
-    table = markdown(HEADER, (line for plan in plans for line in lines_of(plan, runs)))
-    return [*table, f"Other processes used up to {worst:.2f} cores.", ""]
+    ratios = markdown(RATIOS, (line for plan in plans for line in lines_of(plan, runs)))
+    sides = sorted((side for side in runs if runs[side]), key=lambda side: side.cell[1::-1])
+    costs = markdown(COSTS, (costs_of(side, runs[side]) for side in sides))
+    notes = [MERGING.format_map(vars(systems.flags))] if plans[0].ours.cell.op in TOKEN_S else []
+    return [*ratios, *costs, *notes, f"Other processes used up to {worst:.2f} cores.", ""]
+
+
+def costs_of(side: Side, series: Series) -> list[object]:
+    """Return the medians of what one operation costs, and of the largest node's memory."""
+    parts_ms = [series.median("cpu_us", part) / 1000 for part in ("client", "servers", "workers")]
+    line = [side.cell, side.system, *(f"{used_ms:.2f}" for used_ms in (*parts_ms, sum(parts_ms)))]
+    if "memory_mb" not in series[0]["result"]:
+        return [*line, "-", "-", "-"]
+    counts = (f"{series.median('counts', name):.2f}" for name in ("entries", "requests"))
+    return [*line, *counts, f"{series.median('memory_mb'):.0f}"]
 
 
 def lines_of(plan: Comparison, runs: Mapping[Side, Series]) -> list[list[str]]:
@@ -219,21 +260,14 @@ def lines_of(plan: Comparison, runs: Mapping[Side, Series]) -> list[list[str]]:
             return f"{series.median('first_token_us') / 1000:,.1f} ms"
         return f"{series.rate:,.1f}/s, {series.latency_ms():,.1f} ms, {side.cell.clients} at once"
 
-    def rates(side: Side) -> dict[int, float]:
-        return {run["round"]: run["result"]["operations_per_s"] for run in runs[side]}
+    def speeds(side: Side) -> dict[int, float]:
+        results = {run["round"]: run["result"] for run in runs[side]}
+        if side.cell.op in IDLE_OPS:
+            return {number: 1 / result["first_token_us"] for number, result in results.items()}
+        return {number: result["operations_per_s"] for number, result in results.items()}
 
-    def versus(side: Side) -> str:
-        if side.cell.op not in IDLE_OPS:
-            return paired(rates(plan.ours), rates(side))
-        later_us = runs[plan.ours].median("first_token_us") - runs[side].median("first_token_us")
-        return f"{later_us / 1000:+.1f} ms" if runs[plan.ours] and runs[side] else "-"
-
-    counts = "; ".join(f"{runs[plan.ours].median('counts', name):.2f}" for name in ("entries", "requests"))
-    theirs = [
-        ["our chat turn" if side.system == "snakepit" else side.system, figures(side), versus(side)]
-        for side in plan.theirs
-    ]
-    return [[plan.title, figures(plan.ours), counts, *other] for other in theirs or [["-"] * 3]]
+    theirs = [[side.system, figures(side), paired(speeds(plan.ours), speeds(side))] for side in plan.theirs]
+    return [[plan.title, plan.ours.system, figures(plan.ours), *other] for other in theirs or [["-"] * 3]]
 
 
 def paired(values: Mapping[int, float], references: Mapping[int, float]) -> str:
@@ -280,20 +314,29 @@ def read_flags(parser: argparse.ArgumentParser, words: Sequence[str] | None = No
             return dict.fromkeys(CHATS, int(text))
         return CHATS | {name: int(count) for name, count in (word.split("=") for word in text.split(","))}
 
+    def build(text: str) -> tuple[str, tuple[Path, str]]:
+        name, paths = text.split("=")
+        binary, python = paths.split(",")
+        # Resolving the link would leave the virtual environment.
+        return name, (Path(binary).resolve(), str(Path(python).absolute()))
+
     add_project(parser)
     add = parser.add_argument
-    rows = "stream,drafts,steps,async-steps,failover"
-    add("--rows", type=names, default=rows, help=f"of {','.join(ROWS)} (%(default)s)")
+    add("--rows", type=names, default=DEFAULT_ROWS, help=f"of {','.join(ROWS)} (%(default)s)")
     add("--against", type=names, default=",".join(RIVALS), help="other systems, or none (%(default)s)")
-    add("--rounds", type=int, default=3, help="measurements of each side (3)")
-    add("--duration", type=float, default=20.0, help="seconds per measurement (20)")
+    add("--rounds", type=int, default=5, help="measurements of each side (5)")
+    add("--duration", type=float, default=10.0, help="seconds per measurement (10)")
     best = ",".join(f"{name}={count}" for name, count in CHATS.items())
     add("--chats", type=chats, default=best, help="streamed chats at once: N, or by system (%(default)s)")
     add("--callers", type=numbers, default="1,64", help="concurrent callers of steps (1,64)")
     add("--dbos-tokens", type=int, default=25, help="tokens in each write of DBOS (25)")
-    add("--loop", choices=("uvloop", "asyncio"), default="uvloop", help="our tools' event loop (uvloop)")
-    add("--affinity", choices=("hint", "none"), help="the pool's affinity; try none with --rows tools (hint)")
+    add("--restate-workers", type=int, choices=(1, 2), default=2, help="processes of its service (2)")
+    text = "also measure another build of Snakepit, with the Python that has its package; repeatable"
+    add("--also", type=build, action="append", default=[], metavar="NAME=BINARY,PYTHON", help=text)
     flags = parser.parse_args(words)
+    flags.also = dict(flags.also)
+    if taken := flags.also.keys() & {*RIVALS, "snakepit", "web", "agent"}:
+        parser.error(f"--also: the name {min(taken)} is taken")
     for option, valid in (("rows", ROWS), ("against", RIVALS), ("chats", CHATS)):
         if unknown := set(getattr(flags, option)) - set(valid):
             parser.error(f"--{option}: unknown name {min(unknown)}; use {', '.join(valid)}")
@@ -318,7 +361,8 @@ def main(parser: argparse.ArgumentParser) -> None:
         # Restate asks GitHub for its latest release at startup, even with telemetry off.
         if flags.against and not isolate() and systems.installed.pop("restate", None):
             systems.problems.append("restate: left out, because this user may not create a network namespace")
-        say(json.dumps(machine.facts(folder, {"snakepit": snakepit.version(flags.binary)})))
+        binaries = {"snakepit": flags.binary} | {name: binary for name, (binary, _) in flags.also.items()}
+        say(json.dumps(machine.facts(folder, {name: snakepit.version(it) for name, it in binaries.items()})))
         for plans in groups:
             print(*compare(systems, plans), sep="\n", flush=True)
         if "failover" in flags.rows:

@@ -1,7 +1,7 @@
-"""Measure the read-only commands and console pages of one node while a shop grows, and check their answers.
+"""Measure some read-only commands and the console's home page on one node while a shop grows.
 
 Each order has a session and a workflow, of which 70% sleep and the rest have finished. The 40 with the
-highest ids ask or have failed. Each figure is one run, so pages are not cached. Memory is that of a command.
+highest ids ask or have failed. Each figure is one run, so nothing is cached. Memory is that of a command.
 """
 
 from __future__ import annotations
@@ -35,33 +35,10 @@ QUESTIONS = {
     "log replay --session {first}": "paid",
     "calls --session {first}": "track",
     "log diff {before} 0s": "shipped",
-    "log state --at 0s --session {first}": "shipped",
     "log state --at 0s": "{failed}",
     "log verify": "",
-    "session ls --limit 100": "{first}",
-    "session ls": "{failed}",
-    "session show {first}": "{first}",
-    "var ls --session {first}": "shipped",
-    "var blame status --session {first}": "paid",
     "job ls": "{asking}",
-    "job ls --state failed": "{failed}",
-    "job ls --state asking": "{asking}",
-    "job show order@{failed}": "ConnectionError",
-    "job retry --all --dry-run": "{failed}",
-    "cluster status": "leader",
-    "pool stats": "shop",
-    "doctor": "failed in the last",
     "/": "state=failed",
-    "/jobs": "order",
-    "/jobs?state=failed": "{failed}",
-    "/job?session={failed}&name=order": "ConnectionError",
-    "/schedules": "nightly",
-    "/session?id={first}": "shipped",
-    "/variable?session={first}&name=status": "paid",
-    "/log": "shipped",
-    "/log?session={first}": "paid",
-    "/calls?session={first}": "track",
-    "/tools": "track",
 }
 
 

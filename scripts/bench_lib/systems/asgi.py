@@ -12,11 +12,18 @@ from pathlib import Path
 
 from bench_lib.host.processes import Child
 from bench_lib.systems.environments import python_with
-from bench_lib.systems.snakepit import UVLOOP, Cluster
+from bench_lib.systems.snakepit import PYDANTIC, Cluster
 from bench_lib.systems.stepper import SnakepitLoad, Stepper
 from bench_lib.systems.talk import READY_S, SCRIPTS
 
-PACKAGES = ("asyncpg==0.32.0", "aiohttp==3.14.5", "granian==2.8.10", UVLOOP, "restate-sdk==1.5.5")
+PACKAGES = (
+    "asyncpg==0.32.0",
+    "aiohttp==3.14.5",
+    "granian==2.8.10",
+    "uvloop==0.24.0",
+    "restate-sdk==1.5.5",
+    PYDANTIC,
+)
 PROCESSES = 2
 
 

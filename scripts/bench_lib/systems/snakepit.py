@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import argparse
 import http.client
-import os
+import json
+import shutil
 import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -19,12 +19,12 @@ from snakepit._transport._methods import STATUS
 
 from bench_lib.cells import NODES, Cell
 from bench_lib.host import processes
-from bench_lib.systems.environments import python_with
+from bench_lib.systems.environments import wheels_of
 from bench_lib.systems.system import first_row
 from bench_lib.systems.talk import SCRIPTS
 
 ADAPTER = "bench_lib.programs.tools"
-UVLOOP = "uvloop==0.24.0"
+PYDANTIC = "pydantic==2.14.4"
 READY_S = 90.0
 POLL_INTERVAL_S = 0.05
 # Offsets from a node's client port: metrics, and the HTTP API.
@@ -38,6 +38,15 @@ PROJECT = {
     "drain_timeout_ms": 300_000,
     "typed_results": True,
 }
+MANIFEST = """
+[project]
+name = "chat"
+version = "0"
+dependencies = {packages}
+
+[tool.snakepit]
+adapter = "bench_lib.programs.{module}"
+"""
 
 
 def version(binary: Path) -> str:
@@ -72,10 +81,7 @@ class Cluster:
             workers=workers,
             environment=self.env,
         ).start()
-        self._wait_for_workers(workers)
-
-    def _wait_for_workers(self, count: int) -> None:
-        wait_until(lambda: all(self.metric("snakepit_worker_ready", node) >= count for node in range(NODES)))
+        wait_until(lambda: all(self.metric("snakepit_worker_ready", it) >= workers for it in range(NODES)))
 
     def metric(self, name: str, number: int = 0) -> float:
         """Return the sum of a metric over its labels; 0 if it is missing or the node does not respond."""
@@ -130,41 +136,39 @@ class Cluster:
 
 
 class Project(Cluster):
-    """Nodes with the pool of a project. Like any new cluster, they have the first node as their leader."""
+    """A local cluster with a deployed project. Like any new cluster, it has the first node as its leader."""
 
     def __init__(
         self,
         binary: Path,
         base_port: int,
-        workers: int,
         env: Mapping[str, str],
+        settings: Sequence[str],
         *,
         module: str = "chat_tools",
-        packages: Sequence[str] = (),
-        uvloop: bool = False,
+        packages: Sequence[str] = (PYDANTIC,),
+        python: str = sys.executable,
     ) -> None:
-        """`module` is in `bench_lib.programs`. `packages` and `uvloop` need a separate environment."""
-        super().__init__(binary, base_port, env=env)
-        self.module = f"bench_lib.programs.{module}"
-        self.size = workers
-        self.settings: dict[str, object] = dict(PROJECT)
-        self.runtime: dict[str, object] = {"python": sys.executable}
-        if uvloop:
-            packages = [*packages, UVLOOP]
+        """`module` is in `bench_lib.programs`, and `settings` are those of `deploy --set`.
+
+        `python` has the Python package that belongs to the binary.
+        """
+        # An empty path keeps this process's own package from the workers.
+        variables = {"SNAKEPIT_PYTHON": python, "PYTHONPATH": "", "UV_OFFLINE": "1"}
         if packages:
-            ours = (f"{name}=={metadata.version(name)}" for name in ("grpcio", "hpack", "protobuf"))
-            python = python_with(*ours, *packages)
-            path = f"{SCRIPTS.parent / 'python/src'}{os.pathsep}{SCRIPTS}"
-            variables = {"PYTHONPATH": path} | ({"BENCH_UVLOOP": "1"} if uvloop else {})
-            self.runtime = {"python": str(python), "env": variables}
+            variables["UV_FIND_LINKS"] = str(wheels_of(*packages))
+        super().__init__(binary, base_port, env=variables | dict(env))
+        self.manifest = MANIFEST.format(module=module, packages=json.dumps(packages))
+        self.settings = settings
 
     def start(self, folder: Path) -> None:
-        """Start the nodes, add the pool, and wait for its workers."""
+        """Start the nodes, and deploy the project, which waits for all workers."""
         super().start(folder)
-        pool = {"adapter": self.module, "size": self.size, "cwd": str(SCRIPTS), **self.runtime}
-        with connect(self.endpoints) as client:
-            client.put_pool("chat", self.settings | pool)
-        self._wait_for_workers(self.size)
+        project = folder / "project"
+        shutil.copytree(SCRIPTS / "bench_lib/programs", project / "bench_lib/programs")
+        (project / "pyproject.toml").write_text(self.manifest)
+        deploy = [self.binary, "deploy", project, "--endpoints", self.endpoints]
+        processes.output_of([*deploy, *(f"--set={text}" for text in self.settings)], env=self.env)
 
 
 def wait_until(condition: Callable[[], bool]) -> None:

@@ -91,6 +91,10 @@ class SnakepitLoad(Stepper):
         """Return the Raft entries and requests so far."""
         return self.cluster.counters()
 
+    def load(self, cell: Cell, flags: argparse.Namespace) -> dict[str, Any]:
+        """Also report the memory of the largest node afterwards."""
+        return super().load(cell, flags) | {"memory_mb": max(self.memory_mb())}
+
     def memory_mb(self) -> list[float]:
         """Return the resident memory of each node, without the pages of its executable."""
         texts = (Path(f"/proc/{pid}/status").read_text() for pid in self.cluster.pids())

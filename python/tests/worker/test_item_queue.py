@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
 
 from snakepit._proto.worker_v1_pb2 import FromWorker, Result
-from snakepit.worker._wire import _outbox
-from snakepit.worker._wire._outbox import Outbox
+from snakepit.worker._jobs import _item_sender
+from snakepit.worker._jobs._item_sender import ItemSender
+from snakepit.worker._wire._item_queue import Item
+from snakepit.worker._wire._outbox import DRAFT_INTERVAL_S, Outbox
 from tests.support.waiting import WAIT_S
 
 FRAMES, CHAT, OTHER = 1, 2, 3
@@ -45,36 +49,68 @@ def test_large_frames_neither_displace_nor_delay_other_calls() -> None:
     assert written[5:] == [(FRAMES, number) for number in (*range(2, 41), 0)]
 
 
-@pytest.mark.parametrize("trigger", ["timer", "first item", "full message", "result"])
-def test_frequent_items_share_one_write_and_wake_nobody(
-    monkeypatch: pytest.MonkeyPatch, trigger: str
-) -> None:
-    # All items count as frequent, and only the test fires the timer.
-    monkeypatch.setattr(_outbox, "_FLUSH_INTERVAL_S", float("inf"))
+class Connection:
+    """An outbox whose timer and clock only the test moves."""
 
-    async def run() -> None:
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.now = 0.0
+        self.sent: list[Item] = []
+        self.flushes: list[Callable[[], None]] = []
+        monkeypatch.setattr(_item_sender, "time", SimpleNamespace(monotonic=lambda: self.now))
+        outbox = mock.Mock(send_item=self._send_item, flush_drafts_later=self.flushes.append)
+        self.sender = ItemSender(outbox)
+
+    def _send_item(self, item: Item, _bytes: int) -> bool:
+        self.sent.append(item)
+        return False
+
+
+def test_only_the_first_item_and_one_after_a_pause_leave_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    connection = Connection(monkeypatch)
+    for number in range(1, 5):
+        connection.sender.add(token(CHAT, number))
+    assert connection.sent == [token(CHAT, 1)]
+    (flush,) = connection.flushes
+    flush()
+    connection.now += DRAFT_INTERVAL_S
+    connection.sender.add(token(CHAT, 5))
+    assert connection.sent[1:] == [(*token(CHAT, 4), b'"abc"', b'"abc"'), token(CHAT, 5)]
+
+
+def test_a_run_has_one_type_no_payload_and_no_large_item(monkeypatch: pytest.MonkeyPatch) -> None:
+    connection = Connection(monkeypatch)
+    kinds = [("a", None)] * 3 + [("b", None), ("b", b"x"), ("b", b"x"), ("b", None), ("b", None)]
+    items: list[Item] = [(CHAT, n, url, b"%d" % n, payload) for n, (url, payload) in enumerate(kinds, 1)]
+    large = (CHAT, 9, "b", bytes(1 << 20), None)
+    for item in (*items, large):
+        connection.sender.add(item)
+    assert connection.sent == [items[0], (*items[2], b"2"), *items[3:6], (*items[7], b"7"), large]
+
+
+@pytest.mark.parametrize("sends_runs", [True, False])
+def test_jobs_share_a_timer_and_a_message(monkeypatch: pytest.MonkeyPatch, sends_runs: bool) -> None:
+    monkeypatch.setattr(_item_sender, "DRAFT_INTERVAL_S", float("inf"))
+
+    async def run() -> FromWorker:
         loop = mock.Mock(wraps=asyncio.get_running_loop(), call_later=mock.Mock())
         outbox, written = Outbox(loop, lambda _: None), asyncio.Queue[FromWorker]()
+        outbox.sends_runs = sends_runs
         writer = asyncio.create_task(outbox.write_all(written.put))
-        outbox.send_item(token(CHAT, 2), 5)
-        assert len((await written.get()).results.progress) == 1
-
-        items = [token(job, number) for job in (CHAT, FRAMES) for number in range(3, 53)]
-        for item in items:
-            outbox.send_item(item, 5)
-            await asyncio.sleep(0)
-        assert (written.empty(), loop.call_soon_threadsafe.call_count) == (True, 1)
-
-        if trigger == "timer":
-            _, flush, *arguments = loop.call_later.call_args.args
-            flush(*arguments)
-        elif trigger == "result":
-            outbox.post(Result(sequence=CHAT))
-        else:
-            number, size = (1, 5) if trigger == "first item" else (2, _outbox.BATCH_BYTES_MAX)
-            outbox.send_item(token(OTHER, number), size)
-        sent = (await written.get()).results.progress[: len(items)]
-        assert [(it.sequence, it.number, it.value.type_url, it.value.value, None) for it in sent] == items
+        for job in (CHAT, OTHER):
+            sender = ItemSender(outbox)
+            for number in range(1, 5):
+                sender.add((job, number, "string", b"%d" % number, None))
+            # One job's first item takes no other's waiting items along.
+            assert [(it.sequence, it.number) for it in (await written.get()).results.progress] == [(job, 1)]
+        ((_, flush),) = [call.args for call in loop.call_later.call_args_list]
+        loop.call_soon_threadsafe.reset_mock()
+        flush()
+        message = await written.get()
+        loop.call_soon_threadsafe.assert_not_called()
         writer.cancel()
+        return message
 
-    asyncio.run(asyncio.wait_for(run(), WAIT_S))
+    progress = asyncio.run(asyncio.wait_for(run(), WAIT_S)).results.progress
+    runs = [(4, [b"2", b"3", b"4"])] if sends_runs else [(2, [b"2"]), (3, [b"3"]), (4, [b"4"])]
+    sent = [(it.sequence, it.number, [*it.earlier_values, it.value.value]) for it in progress]
+    assert sent == [(job, *run) for job in (CHAT, OTHER) for run in runs]

@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, urlencode
 
 from snakepit._proto.session_v1_pb2 import JobItem
 from snakepit._tools import _descriptions
-from snakepit._values import _tool_values
+from snakepit._values import _encoding, _tool_values
 
 
 def with_metadata(type_url: str, metadata: Mapping[str, str]) -> str:
@@ -23,7 +23,11 @@ def with_metadata(type_url: str, metadata: Mapping[str, str]) -> str:
 
 def decode(item: JobItem, typed_tool: str = "") -> Any:
     """The value of an item. With `typed_tool`, the value is for a typed stream."""
-    value = _tool_values.decode(item.value, item.binary_value or None)
-    if len(segments := item.value.type_url.split("/")) != 3:
+    encoded, payload = item.value, item.binary_value
+    # Most items are tokens, which have no descriptions.
+    if not payload and (text := _encoding.decode_text(encoded)) is not None:
+        return text
+    value = _tool_values.decode(encoded, payload or None)
+    if len(segments := encoded.type_url.split("/")) != 3:
         return value
     return _descriptions.attach(value, dict(parse_qsl(segments[1])), is_typed=bool(typed_tool))

@@ -19,6 +19,7 @@ from snakepit.errors import Invalid
 from snakepit.worker._calls import _failure_log
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._calls._outcome import DEADLINE
+from snakepit.worker._jobs._item_sender import ItemSender
 from snakepit.worker._wire._item_queue import Item
 from snakepit.worker._wire._outbox import Outbox
 
@@ -109,7 +110,7 @@ class Items:
         self._outbox = outbox
         self._encode = encode
         self._last: Item | None = None
-        self._is_congested = False
+        self._sender = ItemSender(outbox)
         entry = invocation.entry
         # Whether strings need no check and no conversion. Models yield thousands of them.
         self._takes_text = entry.results is not None and entry.results.sends_text_as_is
@@ -119,14 +120,17 @@ class Items:
 
     def run(self, items: Iterator[Any]) -> Any:
         """Take all items. The caller closes the generator."""
-        while not self._must_stop(items):
-            try:
-                item = next(items)
-            except StopIteration as end:
-                return self._result() if end.value is None else end.value
-            self._show(item)
-            while self._is_congested and self._must_wait(items):
-                time.sleep(_CONGESTION_PAUSE_S)
+        try:
+            while not self._must_stop(items):
+                try:
+                    item = next(items)
+                except StopIteration as end:
+                    return self._result() if end.value is None else end.value
+                self._show(item)
+                while self._sender.is_congested and self._must_wait(items):
+                    time.sleep(_CONGESTION_PAUSE_S)
+        finally:
+            self._sender.flush()
         return None
 
     async def run_async(self, items: AsyncIterator[Any]) -> Any:
@@ -147,7 +151,7 @@ class Items:
                         await asyncio.sleep(0)
                         raise asyncio.CancelledError
                     self._show(item)
-                    while self._is_congested and self._must_wait(items):
+                    while self._sender.is_congested and self._must_wait(items):
                         self._invocation.steps.active_at = time.monotonic()
                         await asyncio.sleep(_CONGESTION_PAUSE_S)
                     if watchdog is not None:
@@ -157,6 +161,7 @@ class Items:
                 raise _idle_error(self._invocation) from error.__cause__
             raise
         finally:
+            self._sender.flush()
             if watchdog is not None:
                 watchdog.cancel()
         return self._result()
@@ -177,7 +182,7 @@ class Items:
             return Encoded(*_encoding.encode("".join(self._texts), name="result"))
         if self._last is None:
             return None
-        _, _, type_url, value, payload = self._last
+        type_url, value, payload = self._last[2:5]
         kind = LargeLastItem if len(value) + len(payload or b"") > _LARGE_ITEM_BYTES else Encoded
         return kind(WireAny(type_url=type_url, value=value), payload)
 
@@ -214,13 +219,12 @@ class Items:
         else:
             self._texts = None
         invocation.item_count += 1
-        self._last = invocation.sequence, invocation.item_count, type_url, value, payload
-        sent, size = self._last, len(value) + len(payload) if payload else len(value)
+        sent = self._last = invocation.sequence, invocation.item_count, type_url, value, payload
         if not is_token and (invocation.table_types or invocation.details):
             types = {_table_types.KEY: invocation.table_types, _detail_texts.RESULT_KEY: invocation.details}
             type_url = _item_types.with_metadata(type_url, {key: text for key, text in types.items() if text})
-            sent, size = (*sent[:2], type_url, value, payload), size + len(type_url)
-        self._is_congested = self._outbox.send_item(sent, size)
+            sent = (*sent[:2], type_url, value, payload)
+        self._sender.add(sent)
 
 
 def add_item_count(result: Result, invocation: Invocation) -> None:

@@ -4,26 +4,37 @@ from __future__ import annotations
 
 import threading
 from collections import deque
+from collections.abc import Iterable, Iterator
 from typing import Final, TypeAlias
 
 from snakepit._proto.worker_v1_pb2 import Progress
 
 _BYTES_MAX: Final = 16 << 20
 # What an item takes besides its values, at most.
-_OVERHEAD_BYTES: Final = 128
+OVERHEAD_BYTES: Final = 128
 
-# The call's sequence, the item's number, and its type URL, value and payload. A `Progress` for each token
-# would cost a fifth of a chat's worker time, so the writer builds them inside its message.
-Item: TypeAlias = tuple[int, int, str, bytes, bytes | None]
+# The call's sequence, the item's number, and its type URL, value and payload. In a run of items, the values
+# of the earlier ones follow. The writer builds each `Progress` inside its message, which saves a copy.
+Item: TypeAlias = tuple[int, int, str, bytes, bytes | None, *tuple[bytes, ...]]
 
 
 def fill_progress(progress: Progress, item: Item) -> Progress:
     """Copy an item into an empty message, and return the message."""
     value = progress.value
-    progress.sequence, progress.number, value.type_url, value.value, payload = item
+    progress.sequence, progress.number, value.type_url, value.value, payload, *earlier = item
     if payload:
         progress.binary_value = payload
+    if earlier:
+        progress.earlier_values.extend(earlier)
     return progress
+
+
+def split_runs(items: Iterable[Item]) -> Iterator[Item]:
+    """The same items one by one, for a node of 0.10.0."""
+    for sequence, last_number, type_url, value, payload, *earlier in items:
+        for number, earlier_value in enumerate(earlier, last_number - len(earlier)):
+            yield sequence, number, type_url, earlier_value, None
+        yield sequence, last_number, type_url, value, payload
 
 
 class ItemQueue:
@@ -38,15 +49,14 @@ class ItemQueue:
         # Whether items wait or are being written.
         self.is_busy = False
 
-    def add(self, item: Item, value_bytes: int) -> int:
-        """Add an item whose values have this size. Returns the size of the queue."""
-        size, sequence = value_bytes + _OVERHEAD_BYTES, item[0]
+    def add(self, item: Item, value_bytes: int) -> None:
+        """Add an item whose values have this size."""
+        size, sequence = value_bytes + OVERHEAD_BYTES, item[0]
         with self._lock:
             self._items.setdefault(sequence, deque()).append((item, size))
             self._sizes[sequence] = self._sizes.get(sequence, 0) + size
             self.bytes += size
             self.is_busy = True
-            return self.bytes
 
     def is_full_for(self, sequence: int) -> bool:
         """Whether a call has outrun the connection. One that has no items waiting may always add one."""

@@ -1,7 +1,7 @@
 """Sends messages to the node.
 
-Results are collected while the previous write is in progress, without a timer. The items of jobs, such as
-tokens, are far more frequent, so all jobs share one write every few milliseconds.
+Results and items are collected while the previous write is in progress. Tokens are far more frequent, so
+each job holds them back until a timer that all jobs share.
 """
 
 from __future__ import annotations
@@ -14,13 +14,11 @@ from contextvars import Context
 from typing import Final
 
 from snakepit._proto.worker_v1_pb2 import Chunk, FromWorker, Result, Results
-from snakepit.worker._wire._item_queue import Item, ItemQueue, fill_progress
+from snakepit.worker._wire._item_queue import Item, ItemQueue, fill_progress, split_runs
 
 BATCH_MAX: Final = 64
 BATCH_BYTES_MAX: Final = 1024 * 1024
-# The longest time that an item of a job waits for others.
-_FLUSH_INTERVAL_S: Final = 0.004
-# The longest time that a step's tokens wait to be merged with its next ones.
+# The longest time that the tokens of a job or a step wait for its next ones.
 DRAFT_INTERVAL_S: Final = 0.04
 
 
@@ -56,11 +54,8 @@ class Outbox:
         self._unacknowledged: dict[int, int] = {}
         self._discarded: set[int] = set()
         self._items = ItemQueue()
-        # Whether the writer should take the queued items now.
-        self._are_items_due = False
-        # Whether `_flush` will run, so that a new item need not wake the loop.
-        self._is_flush_planned = False
-        self._flushed_at = 0.0
+        # Whether the node reads `Progress.earlier_values`.
+        self.sends_runs = False
         self._draft_flushes: deque[Callable[[], None]] = deque()
         self._are_drafts_planned = False
 
@@ -84,44 +79,23 @@ class Outbox:
     def send_item(self, item: Item, value_bytes: int) -> bool:
         """Send an item of a job, unless it is too large. Can be called from any thread.
 
-        A job's first item and a full message leave at once, and other items with the next flush. Returns
-        `is_congested` for its job.
+        Returns `is_congested` for its job.
         """
         if value_bytes > self._item_bytes_max:
             return False
-        is_first = item[1] == 1
-        if self._items.add(item, value_bytes) >= self._batch_bytes_max or is_first:
-            self._are_items_due = True
-            self.wake()
-        elif not self._is_flush_planned:
-            self._is_flush_planned = True
-            with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(self._flush, context=self._context)
+        self._items.add(item, value_bytes)
+        self.wake()
         return self._items.is_full_for(item[0])
 
     def is_congested(self, sequence: int) -> bool:
         """Whether a job must wait for the connection before it yields again. For any thread."""
         return self._items.is_full_for(sequence)
 
-    def _flush(self, is_timer: bool = False) -> None:
-        """Write the queued items. While they are frequent, a timer repeats this; rare ones need none.
-
-        The timer is on the connection's loop, so a tool that blocks its own can't hold back its items.
-        """
-        now = self._loop.time()
-        if self._items.is_busy and (is_timer or now - self._flushed_at < _FLUSH_INTERVAL_S):
-            self._loop.call_later(_FLUSH_INTERVAL_S, self._flush, True)
-        else:
-            self._is_flush_planned = False
-        self._flushed_at = now
-        if self._items.is_busy:
-            self._are_items_due = True
-            self._has_work.set()
-
     def flush_drafts_later(self, flush: Callable[[], None]) -> None:
         """Call a function on the loop within `DRAFT_INTERVAL_S`. Can be called from any thread.
 
-        All jobs share the timer, so that their drafts share a message, and their watches a read barrier.
+        All jobs share the timer, so that their items and drafts share a message, and their watches a read
+        barrier. It is on the connection's loop, so a tool that blocks its own loop holds nothing back.
         """
         self._draft_flushes.append(flush)
         if not self._are_drafts_planned:
@@ -133,11 +107,15 @@ class Outbox:
 
     def _flush_drafts(self) -> None:
         self._are_drafts_planned = False
+        # The loop is awake, so `send_item` need not wake it.
+        self._woken = True
         for _ in range(len(self._draft_flushes)):
             self._draft_flushes.popleft()()
+        self.collect()
 
     def send(self, message: FromWorker) -> None:
         """Send a message before all waiting results. Call it from the loop."""
+        self._is_writing = True
         self._control.append(message)
         self._has_work.set()
 
@@ -195,8 +173,7 @@ class Outbox:
             await self._has_work.wait()
             if self._control:
                 await write(self._control.popleft())
-            elif self._ready or self._are_items_due:
-                self._are_items_due = False
+            elif self._ready or self._items.is_busy:
                 if self._items.is_busy:
                     await self._write_items(write)
                 if self._ready:
@@ -211,19 +188,16 @@ class Outbox:
                 self._has_work.clear()
 
     async def _write_items(self, write: Callable[[FromWorker], Awaitable[None]]) -> None:
-        has_backlog = self._items.bytes > self._batch_bytes_max
-        if has_backlog:
-            self._are_items_due = True
         try:
             for items in self._items.take(self._batch_bytes_max):
                 message = FromWorker()
                 add_progress = message.results.progress.add
-                for item in items:
+                for item in items if self.sends_runs else split_runs(items):
                     fill_progress(add_progress(), item)
                 await write(message)
         finally:
             self._items.written()
-        if has_backlog:
+        if self._items.is_busy:
             # A generator can keep this busy, and writing need not suspend it.
             await asyncio.sleep(0)
 
@@ -259,7 +233,7 @@ class Outbox:
         return len(self._posted) == 1 and not self._is_writing
 
     def write_from_thread(self, send: Callable[[FromWorker], None]) -> bool:
-        """Write the waiting results. Only the thread of a single slot may call it.
+        """Write the waiting results. For a slot's thread, under the table's lock, while no call streams.
 
         Returns False if the loop must write them, because the stream broke or there are other messages.
         """

@@ -88,6 +88,18 @@ def test_slow_calls_are_answered_in_order_and_free_their_credits(node: FakeNode)
     assert link.wait(lambda: link.goodbye)
 
 
+def test_several_slots_answer_each_call_once_and_free_their_credits(node: FakeNode) -> None:
+    link, _ = node.start(SNAKEPIT_WORKER_SLOTS="4", SNAKEPIT_WORKER_CREDITS="4")
+    calls: list[tuple[str, dict[str, Any]]] = [("echo", {"value": 1}), ("nap", {"ms": 1})] * 2
+    for _ in range(20):
+        for batch in (calls[:1], calls, [*calls[:3], ("nap_async", {"ms": 1})]):
+            assert all(link.result(sequence).success for sequence in link.call_many(batch))
+    link.send(wire.ToWorker(drain=wire.Drain(deadline_ms=FOREVER_MS)))
+    assert link.wait(lambda: link.goodbye)
+    answered = [result.sequence for message in link.messages for result in message.results.results]
+    assert sorted(answered) == list(range(1, 181))
+
+
 def quick_until_now(node: FakeNode, gate: Gate) -> Link:
     """A worker that knows `hold` as a quick tool. Its next call waits for the gate."""
     link = quick(node)

@@ -1,5 +1,7 @@
 """Inline calls: with one slot and quick tools, the main thread talks to the node itself.
 
+With several slots, the loop always reads, and the threads only write their own results.
+
 A quick call otherwise spends most of its time on two thread switches. This module alone decides who owns the
 socket. The owner reads it and admits calls, and ownership only changes under the table's lock.
 
@@ -15,7 +17,7 @@ last four calls were quick, no message is unread, and there is no stream, async 
 - The connection ends, or the worker drains.
 
 Both may write at any time, because `FrameStream.send` writes whole frames under a lock. The loop sends
-heartbeats, chunks and job items. The main thread sends results while it owns the socket, and otherwise only a
+heartbeats, chunks and job items. A slot's thread sends results while it owns the socket, and otherwise only a
 lone result that has nothing to overtake. It never writes while a stream is open, so chunks stay in order.
 """
 
@@ -46,10 +48,10 @@ _CHECK_INTERVAL_S: Final = 0.005
 
 
 class InlineCalls:
-    """Passes the socket between the connection's loop and the main thread."""
+    """Shares the socket between the loop and the slots. `main` is the thread of a single slot."""
 
     def __init__(
-        self, table: CallTable, placement: Placement, sweep: Sweep, outbox: Outbox, main: MainThread
+        self, table: CallTable, placement: Placement, sweep: Sweep, outbox: Outbox, main: MainThread | None
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._table = table
@@ -63,7 +65,7 @@ class InlineCalls:
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._poll = select.poll()
         self.thread_owns_socket = False
-        # Only the main thread changes these three.
+        # Only slots' threads change these three, and they matter only with a single slot.
         self._thread_wants_socket = False
         self._calls_run = 0
         self._quick_streak = 0
@@ -89,16 +91,11 @@ class InlineCalls:
 
     def hand_over_if_wanted(self) -> None:
         """Give the socket to the main thread, if nothing needs the loop. The caller holds the lock."""
-        # One of these holds whenever the main thread gets here, through `write`.
+        # One of these holds whenever a slot's thread gets here, through `write`.
         if self.thread_owns_socket or not self._thread_wants_socket:
             return
         # An async tool may have left a task behind since the thread asked for the socket.
-        if (
-            self._stream is None
-            or not self._stream.is_idle
-            or self._main.has_async_work
-            or self._needs_loop()
-        ):
+        if self._stream is None or not self._stream.is_idle or not self._can_read() or self._needs_loop():
             return
         self._stream.pause_reading()
         self._sweep.cancel()
@@ -153,15 +150,18 @@ class InlineCalls:
             return True
         return any(invocation.call.stream for invocation in self._table.unanswered.values())
 
-    # --- on the main thread ---
+    def _can_read(self) -> bool:
+        # The thread can't run an event loop while it waits on the socket.
+        return self._main is not None and not self._main.has_async_work
+
+    # --- on a slot's thread ---
 
     def record(self, invocation: Invocation, duration_ns: int) -> None:
         """Note that a call has run."""
         self._calls_run += 1
         is_quick = duration_ns <= QUICK_NS and not invocation.call.stream
         self._quick_streak = self._quick_streak + 1 if is_quick else 0
-        # The thread can't run an event loop while it waits on the socket.
-        self._thread_wants_socket = self._quick_streak >= _QUICK_CALLS_MIN and not self._main.has_async_work
+        self._thread_wants_socket = self._quick_streak >= _QUICK_CALLS_MIN and self._can_read()
 
     def read(self, typical_ns: Mapping[str, int]) -> Invocation | None:
         """Wait for calls and admit them. A lone call is returned to run right away; others are queued."""

@@ -35,7 +35,7 @@ class Signal(Enum):
 
 
 class Shortcut(Protocol):
-    """Lets a single slot bypass the connection's loop. `_inline` implements it, and has the rules."""
+    """Lets slots bypass the connection's loop. `_inline` implements it, and has the rules."""
 
     thread_owns_socket: bool
 

@@ -16,6 +16,11 @@ const RELEASE_SETTINGS: [&str; 3] = ["include", "exclude", "extras"];
 /// Has the pool of an unpacked release whose manifest has no name.
 const UNPACKED_NAME: &str = ".snakepit-release/name";
 const NAME_BYTES_MAX: usize = 64;
+/// The default of `slots`, and its maximum.
+const SLOTS: usize = 100;
+const SLOTS_MAX: usize = 1024;
+/// With these settings, the user has decided how many workers there are, or where, or has relied on their slots.
+const CAPACITY_SETTINGS: [&str; 4] = ["size", "placement", "served_by", "credits_per_slot"];
 const EXAMPLE: &str = "add the table [tool.snakepit], with a line such as adapter = \"my_tools\"";
 
 /// The pool that a project defines. Its settings don't depend on the machine or on the location of the project.
@@ -25,6 +30,8 @@ pub struct Project {
     pub name: String,
     /// The user's settings, plus the defaults for projects. Nodes validate them.
     pub settings: Map<String, Json>,
+    /// Whether `slots` is the user's, and not the default.
+    pub sets_slots: bool,
 }
 
 impl Project {
@@ -66,7 +73,27 @@ impl Project {
         Ok(Self {
             // Python treats both characters alike, and pool names have no dots.
             name: name.replace('.', "-"),
+            sets_slots: settings.contains_key("slots"),
             settings: with_defaults(settings),
+        })
+    }
+
+    /// Divide a machine's processors among the workers of its nodes, unless the user has chosen a capacity. Each node keeps
+    /// its total of slots. Returns the new `size` and `slots`, if they differ from the defaults.
+    pub fn divide_workers(&mut self, processors: usize, nodes: usize) -> Option<(usize, usize)> {
+        let is_set = |name: &&str| self.settings.contains_key(*name);
+        // In the other modes, a worker runs one sync tool at a time, so more slots can't replace it.
+        let has_threads = (self.settings.get("concurrency")).is_some_and(|mode| mode == "thread");
+        if self.sets_slots || CAPACITY_SETTINGS.iter().any(is_set) || !has_threads {
+            return None;
+        }
+        let total = processors * SLOTS;
+        let size = processors.div_ceil(nodes).max(total.div_ceil(SLOTS_MAX));
+        let slots = total.div_ceil(size);
+        (size < processors).then(|| {
+            self.settings.insert("size".into(), json!(size));
+            self.settings.insert("slots".into(), json!(slots));
+            (size, slots)
         })
     }
 
@@ -103,7 +130,7 @@ fn with_defaults(mut settings: Map<String, Json>) -> Map<String, Json> {
         .get("concurrency")
         .is_some_and(|mode| mode == "process");
     let own_defaults = [
-        ("slots", json!(if is_serial { 1 } else { 100 })),
+        ("slots", json!(if is_serial { 1 } else { SLOTS })),
         ("instance", json!("prefer_worker")),
     ];
     for (name, value) in own_defaults.into_iter().chain(pool_defaults::all()) {
@@ -142,6 +169,36 @@ mod tests {
             let settings = settings(line);
             assert_eq!(settings["slots"], slots, "{line}");
             assert_eq!(settings["concurrency"], concurrency, "{line}");
+        }
+    }
+
+    #[test]
+    fn nodes_on_one_machine_divide_the_workers_and_keep_the_slots() {
+        let divide = |line: &str, processors, nodes| {
+            let text = format!("[project]\nname = 'a'\n[tool.snakepit]\nadapter = 'm'\n{line}");
+            let mut project = Project::parse(&text, Path::new("/")).unwrap();
+            let mut expected = project.settings.clone();
+            let divided = project.divide_workers(processors, nodes);
+            if let Some((size, slots)) = divided {
+                expected.extend([("size".into(), json!(size)), ("slots".into(), json!(slots))]);
+            }
+            assert_eq!(project.settings, expected);
+            divided
+        };
+        assert_eq!(divide("", 2, 3), Some((1, 200)));
+        assert_eq!(divide("concurrency = 'thread'", 8, 3), Some((3, 267)));
+        assert_eq!(divide("", 12, 20), Some((2, 600)));
+        assert_eq!((divide("", 8, 1), divide("", 1, 3)), (None, None));
+        for line in [
+            "size = 8",
+            "slots = 100",
+            "concurrency = 'process'",
+            "concurrency = 'asyncio'",
+            "placement.gpu = '*'",
+            "served_by = 'fleet'",
+            "credits_per_slot = 600",
+        ] {
+            assert_eq!(divide(line, 8, 3), None, "{line}");
         }
     }
 

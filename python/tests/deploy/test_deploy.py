@@ -87,6 +87,25 @@ def check_blame(deployer: Deployer, releases: dict[str, str]) -> None:
     assert [each["code"] for each in writes] == [releases[each["value"]] for each in writes]
 
 
+def test_a_local_cluster_divides_only_default_workers_of_new_pools(deployer: Deployer) -> None:
+    files = version("v1")
+    files["pyproject.toml"] = str(files["pyproject.toml"]).replace("size = 1\n", "")
+
+    def is_divided(*options: str) -> bool:
+        process = deployer.start("deploy", str(deployer.write(files)), "--dry-run", *options)
+        _, errors = process.communicate(timeout=WAIT_S)
+        assert process.returncode == 0, errors
+        return "2 nodes share this machine" in errors
+
+    if len(os.sched_getaffinity(0)) < 2:
+        pytest.skip("one CPU can't be divided")
+    with running(deployer, 2):
+        assert is_divided()
+        assert not is_divided("--set", "slots=100")
+        deployer.deploy(files, "--set", "slots=100")
+        assert not is_divided()
+
+
 def test_one_node(deployer: Deployer, tmp_path: Path) -> None:
     secrets = tmp_path / "app.env"
     check = "assert os.environ['API_KEY'] != 'bad', 'rejected ' + os.environ['API_KEY']"

@@ -1,10 +1,13 @@
 //! `snakepit deploy`: sends a project to the cluster.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use serde_json::Value as Json;
 use snakepit_admin::releases::{
     Packed, Rollout, Warnings, current_schedules, is_reachable, pack, schedule_changes,
 };
+use snakepit_client::Client;
 use snakepit_local::project::Project;
 use snakepit_proto::release_id;
 use snakepit_report::format::{counted, human_bytes};
@@ -60,8 +63,39 @@ fn check_protection(project: &mut Project, is_forced: bool) -> Result {
     Ok(())
 }
 
+/// If all nodes share this machine, give each its share of the workers. More would only compete for the processors.
+async fn divide_workers(client: &Client, project: &mut Project) -> Result {
+    let is_loopback = |text: &str| {
+        text.parse()
+            .is_ok_and(|it: SocketAddr| it.ip().is_loopback())
+    };
+    let members = client.status().await?.members;
+    if members.len() < 2 || !members.iter().all(|it| is_loopback(&it.peer_address)) {
+        return Ok(());
+    }
+    // A pool that already has a worker per processor keeps them.
+    let pools = client.list_pools().await?.value;
+    let stored = pools.iter().find(|pool| pool.name == project.name);
+    let stored = stored.and_then(|pool| pool.definition_json.parse::<Json>().ok());
+    if stored.is_some_and(|settings| settings.get("size").is_none()) {
+        return Ok(());
+    }
+    let (processors, nodes) = (
+        std::thread::available_parallelism().map_or(1, usize::from),
+        members.len(),
+    );
+    if let Some((size, slots)) = project.divide_workers(processors, nodes) {
+        let workers = counted(size as u64, "worker");
+        note!(
+            "{nodes} nodes share this machine, so each gets {workers} with {slots} slots; to change that, set size or slots"
+        );
+    }
+    Ok(())
+}
+
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let mut project = Project::read(&args.project)?;
+    project.sets_slots |= args.set.iter().any(|it| it.setting == "slots");
     apply(&mut project.settings, args.set)?;
     check_protection(&mut project, args.force)?;
     let client = match context.client() {
@@ -69,6 +103,9 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         Ok(client) if is_reachable(&client).await => Some(client),
         _ => None,
     };
+    if let Some(client) = &client {
+        divide_workers(client, &mut project).await?;
+    }
     let Packed {
         pool,
         release,

@@ -8,7 +8,7 @@ use crate::{Error, Result};
 /// A setting and its new value; `None` restores the default.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Assignment {
-    setting: String,
+    pub(crate) setting: String,
     /// The key, if the setting is a table: `env.OMP_NUM_THREADS`.
     key: Option<String>,
     value: Option<Json>,

@@ -43,6 +43,18 @@ def test_a_new_kind_of_risk_is_sent_as_one_that_old_clients_know(api, session):
         assert [(it["kind"], it["precise_kind"]) for it in response["risks"]] == [("repeat", "effect")]
 
 
+def test_a_bulk_cancel_keeps_the_order_within_each_of_many_sessions(api):
+    sessions = [f"bulk-{number}" for number in range(70)]
+    for name in sessions:
+        api("PUT session", {}, session=name)
+        api("POST submit/echo", {"value": 1}, session=name, name="bulk-first", delay_ms=3_600_000)
+        api("POST submit/echo", {"value": 2}, session=name, name="bulk-next", when_ended="bulk-first")
+    items = api("POST jobs/cancel", name="bulk-*")["items"]
+    expected = [f"bulk-{job}@{name}" for name in reversed(sessions) for job in ("next", "first")]
+    assert [item["id"] for item in items if item["changed"]] == expected
+    assert {job["attempt"] for job in api.all("jobs", name="bulk-*")} == {0}
+
+
 def test_a_job_is_cancelled_retried_and_followed(api, nodes, session, tmp_path):
     until = tmp_path / "go"
     job = session("POST submit/halves", {"until": str(until)}, delay_ms=3_600_000)

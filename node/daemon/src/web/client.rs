@@ -39,7 +39,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const COPY_BYTES_MAX: usize = 1 << 20;
 
 /// The sender of one HTTP request or MCP message.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct WebClient {
     pub(crate) node: Arc<Node>,
     sender: WebCaller,

@@ -29,6 +29,7 @@ const FORWARDED_HEADERS: [&str; 4] = [
     headers::REPEAT,
 ];
 
+#[derive(Clone)]
 pub(super) struct Caller {
     pub(super) api: Arc<Api>,
     pub(super) client: WebClient,
@@ -39,6 +40,7 @@ pub(super) struct Caller {
 }
 
 /// An `Idempotency-Key`.
+#[derive(Clone)]
 struct IdempotencyKey {
     text: String,
     /// A digest of the key and its sender.

@@ -124,7 +124,9 @@ def _change_all(
     """Change jobs in the order of `snakepit job retry --all` and its siblings."""
     awaited = {}
     for job in selected:
-        awaited[job.id] = yield from _dependencies(jobs.address(scope, job.id))
+        # Ready and running jobs end after all waiting ones, so their dependencies don't matter.
+        if action == "retry" or job.state == "waiting":
+            awaited[job.id] = yield from _dependencies(jobs.address(scope, job.id))
     selected = _dependencies_first(selected, awaited)
     if action != "retry":
         # The end of a job releases those that wait for it, and the end of a running one frees a slot.
@@ -201,7 +203,7 @@ def _dependencies_first(selected: list[JobStatus], awaited: Mapping[str, list[st
             ordered.append(job)
         elif job.id not in visited:
             visited.add(job.id)
-            others = [by_id[other] for other in awaited[job.id] if other in by_id]
+            others = [by_id[other] for other in awaited.get(job.id, ()) if other in by_id]
             stack.append((job, True))
             stack += [(other, False) for other in sorted(others, key=lambda job: -job.position)]
     return ordered

@@ -1,8 +1,11 @@
 //! Routes that select jobs with one set of filters, to list, retry, cancel or stop them.
 
+use std::collections::HashMap;
 use std::mem::take;
+use std::sync::Mutex;
 
 use axum::Json;
+use futures_util::{StreamExt as _, stream};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use snakepit_client::{
@@ -17,11 +20,14 @@ use super::jobs::{Job, admit_rerun};
 use super::retry_plans::{RetryPlan, RetryRisk, is_forced};
 use super::{Caller, Limit, Paged, Problem, Result, Time, page};
 use crate::failure::{ErrorKind, Failure};
+use crate::locks::Locked as _;
 use crate::services::jobs;
 use crate::web::client::jobs_method;
 
 /// Maximum number of jobs that one request changes.
 const CHANGED_MAX: usize = 10_000;
+/// Maximum number of its reads, or of its independent changes, that run at once.
+const CONCURRENT_MAX: usize = 64;
 
 /// Defines a query type with the filters of jobs plus its own parameters.
 macro_rules! with_filters {
@@ -122,7 +128,7 @@ pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct JobChanges {
-    /// The selected jobs, in the order of their changes.
+    /// The selected jobs, in the order of their changes. Independent sessions are changed concurrently.
     items: Vec<JobChange>,
     /// The number of items with an error.
     failed: usize,
@@ -198,40 +204,48 @@ struct Bulk {
     dry_run: bool,
 }
 
-impl Bulk {
-    async fn run(mut self, filters: ListJobsRequest) -> Result<Json<JobChanges>> {
-        let selected = self.select(filters).await?;
-        let mut order = self.read_order(&selected).await?;
-        let selected = order.sort(selected);
-        let mut items = Vec::new();
-        let mut has_outage = false;
-        for job in &selected {
-            let id = job.id();
-            let mut item = JobChange {
-                id: id.to_string(),
-                changed: false,
-                error: None,
-                plan: None,
-                risks: Vec::new(),
-                skipped: None,
-            };
-            let result = match order.obstacle(&id) {
-                _ if has_outage => Err(skipped("the cluster is unavailable")),
-                Some(obstacle) => Err(skipped(&format!("{obstacle}, which was not changed"))),
-                None => self.change(job, &mut item).await,
-            };
-            if let Err(problem) = result {
-                if self.action == BulkAction::Rerun
-                    && problem.0.kind == ErrorKind::NotFound.as_str()
-                {
-                    continue;
-                }
-                has_outage |= is_outage(&problem);
-                order.add_failure(&id);
-                item.error = Some(problem);
-            }
-            items.push(item);
+/// What the changes so far mean for the remaining ones.
+struct Progress {
+    order: BulkOrder,
+    has_outage: bool,
+}
+
+impl Progress {
+    fn check_may_change(&self, job: &ListedJob) -> Result<()> {
+        match self.order.obstacle(&job.id()) {
+            _ if self.has_outage => Err(skipped("the cluster is unavailable")),
+            Some(obstacle) => Err(skipped(&format!("{obstacle}, which was not changed"))),
+            None => Ok(()),
         }
+    }
+
+    fn add_failure(&mut self, job: &ListedJob, problem: &Problem) {
+        self.has_outage |= is_outage(problem);
+        self.order.add_failure(&job.id());
+    }
+}
+
+impl Bulk {
+    async fn run(self, filters: ListJobsRequest) -> Result<Json<JobChanges>> {
+        let selected = self.select(filters).await?;
+        let order = self.read_order(&selected).await?;
+        let selected = order.sort(selected);
+        let progress = Mutex::new(Progress {
+            order,
+            has_outage: false,
+        });
+        let mut changes = HashMap::new();
+        // The end of a running job frees a slot, which a ready job of any session could take.
+        for stage in selected.chunk_by(|a, b| !self.action.ends_jobs() || a.state == b.state) {
+            let sequences = progress.locked().order.independent(stage);
+            let runs = stream::iter(sequences).map(|jobs| self.change_in_order(jobs, &progress));
+            let mut runs = runs.buffer_unordered(CONCURRENT_MAX).boxed();
+            while let Some(items) = runs.next().await {
+                changes.extend(items.into_iter().map(|item| (item.id.clone(), item)));
+            }
+        }
+        let ids = selected.iter().map(|job| job.id().to_string());
+        let items = Vec::from_iter(ids.filter_map(|id| changes.remove(&id)));
         if items.is_empty() && !selected.is_empty() {
             let message = format!(
                 "none of the matching jobs has reached {}; hint: check the step's name",
@@ -283,16 +297,15 @@ impl Bulk {
     }
 
     async fn read_order(&self, selected: &[ListedJob]) -> Result<BulkOrder> {
+        let requests = selected
+            .iter()
+            .filter_map(|job| self.action.dependencies_request(job));
+        let (client, method) = (&self.caller.client, jobs_method("GetJob"));
+        let reads = stream::iter(requests).map(|it| client.request(method, it, jobs::get_job));
+        let mut reads = reads.buffer_unordered(CONCURRENT_MAX).boxed();
         let mut order = BulkOrder::new(self.action);
-        for job in selected {
-            let Some(request) = self.action.dependencies_request(job) else {
-                continue;
-            };
-            let read = self
-                .caller
-                .client
-                .request(jobs_method("GetJob"), request, jobs::get_job);
-            match read.await.map_err(Problem::from) {
+        while let Some(read) = reads.next().await {
+            match read.map_err(Problem::from) {
                 Ok(job) => order.add_dependencies(&ListedJob(job)),
                 Err(problem) if is_outage(&problem) => return Err(problem),
                 // For example, it was deleted meanwhile. Its change reports that.
@@ -302,8 +315,46 @@ impl Bulk {
         Ok(order)
     }
 
-    async fn change(&mut self, job: &ListedJob, item: &mut JobChange) -> Result<()> {
-        let caller = &mut self.caller;
+    /// Changes related jobs one at a time. A rerun leaves out those that haven't reached its step.
+    async fn change_in_order(
+        &self,
+        jobs: Vec<&ListedJob>,
+        progress: &Mutex<Progress>,
+    ) -> Vec<JobChange> {
+        let (mut caller, mut items) = (self.caller.clone(), Vec::new());
+        for job in jobs {
+            let mut item = JobChange {
+                id: job.id().to_string(),
+                changed: false,
+                error: None,
+                plan: None,
+                risks: Vec::new(),
+                skipped: None,
+            };
+            let mut result = progress.locked().check_may_change(job);
+            if result.is_ok() {
+                result = self.change(&mut caller, job, &mut item).await;
+            }
+            if let Err(problem) = result {
+                if self.action == BulkAction::Rerun
+                    && problem.0.kind == ErrorKind::NotFound.as_str()
+                {
+                    continue;
+                }
+                progress.locked().add_failure(job, &problem);
+                item.error = Some(problem);
+            }
+            items.push(item);
+        }
+        items
+    }
+
+    async fn change(
+        &self,
+        caller: &mut Caller,
+        job: &ListedJob,
+        item: &mut JobChange,
+    ) -> Result<()> {
         let (session_id, name, position) = (job.session_id.clone(), job.name.clone(), job.position);
         match self.action {
             BulkAction::Cancel | BulkAction::Stop if self.dry_run => {}

@@ -28,6 +28,7 @@ fn main() {
     std::fs::write(out.join("payload_names.rs"), payload_names(&names))
         .expect("OUT_DIR can be written");
     let calls = "#[derive(serde::Serialize, serde::Deserialize)]";
+    let bytes = r#"#[serde(with = "crate::byte_string")]"#;
     prost_build::Config::new()
         .btree_map(["."])
         .extern_path(format!("{PACKAGE}.Value"), "crate::Value")
@@ -40,6 +41,9 @@ fn main() {
         .type_attribute(format!("{PACKAGE}.JobOptions"), calls)
         .type_attribute(format!("{PACKAGE}.JobRules"), calls)
         .type_attribute(format!("{PACKAGE}.JobEntryRecorded"), calls)
+        .field_attribute(format!("{PACKAGE}.JobEntryRecorded.arguments"), bytes)
+        .field_attribute(format!("{PACKAGE}.JobEntryRecorded.result"), bytes)
+        .field_attribute(format!("{PACKAGE}.JobEntryRecorded.state"), bytes)
         // See `AppendJournal::entries`.
         .field_attribute(format!("{PACKAGE}.JobEntryRecorded.exclude_submitter"), "#[serde(skip)]")
         .field_attribute(format!("{PACKAGE}.JobEntryRecorded.consumes_signal"), "#[serde(skip)]")

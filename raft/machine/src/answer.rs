@@ -111,6 +111,7 @@ pub enum Answer {
         /// One of [`crate::CALL_OUTCOMES`].
         outcome: String,
         /// The encoded response, if the command contained it.
+        #[serde(with = "crate::byte_string")]
         result: Vec<u8>,
         /// Position of the event.
         position: u64,
@@ -175,6 +176,7 @@ pub struct EndedCall {
     /// One of [`crate::CALL_OUTCOMES`].
     pub outcome: String,
     /// The encoded response, if the command contained it.
+    #[serde(with = "crate::byte_string")]
     pub result: Vec<u8>,
     /// Position of the event.
     pub position: u64,

@@ -14,6 +14,7 @@ pub struct Array {
     /// Length of each dimension.
     pub shape: Vec<u64>,
     /// The elements.
+    #[serde(with = "crate::byte_string")]
     pub data: Vec<u8>,
 }
 

@@ -1,12 +1,13 @@
 //! The replicated state machine: it decides commands and produces events.
 //!
 //! [`step`] decides one command and applies the resulting events to the rows. Everything here is a pure function of its
-//! arguments, without clocks, randomness, IO or unordered maps. The leader puts the time, ids and limits into the
+//! arguments, without clocks, randomness, IO or the order of a hash map. The leader puts the time, ids and limits into the
 //! [`Proposal`], so that every node computes the same bytes at the same log index.
 
 pub mod access;
 mod answer;
 mod array;
+mod byte_string;
 pub mod code;
 mod commands;
 mod details;

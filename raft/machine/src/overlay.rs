@@ -1,6 +1,5 @@
 //! Collects changes to rows, so that they can be written in one batch.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Row, RowKey, RowPrefix, Rows, RowsError, RowsMut};
@@ -14,13 +13,13 @@ pub struct Changes {
     pub rows: BTreeMap<RowKey, Option<Row>>,
 }
 
-/// Rows with uncommitted changes on top. Each row of the base is read only once, unless the base caches it.
-#[derive(Debug)]
+/// Rows with uncommitted changes on top.
 pub struct Overlay<R> {
     base: R,
-    changes: Changes,
-    /// Unchanged rows that were read from the base and are not cached there.
-    read: RefCell<BTreeMap<RowKey, Row>>,
+    cleared: BTreeSet<RowPrefix>,
+    /// The only unordered map of the state machine, because every event searches it many times. Its order must never show:
+    /// the rows leave it sorted.
+    rows: foldhash::HashMap<RowKey, Option<Row>>,
 }
 
 impl<R: Rows> Overlay<R> {
@@ -28,72 +27,57 @@ impl<R: Rows> Overlay<R> {
     pub fn new(base: R) -> Self {
         Self {
             base,
-            changes: Changes::default(),
-            read: RefCell::default(),
+            cleared: BTreeSet::new(),
+            rows: Default::default(),
         }
     }
 
     /// The collected changes.
     pub fn into_changes(self) -> Changes {
-        self.changes
+        Changes {
+            cleared: self.cleared,
+            rows: self.rows.into_iter().collect(),
+        }
     }
 
-    fn is_cleared(&self, key: &RowKey) -> bool {
-        let mut cleared = self.changes.cleared.iter();
-        cleared.any(|prefix| prefix.covers(key))
+    fn get_unchanged(&self, key: &RowKey) -> Result<Option<Row>, RowsError> {
+        match self.cleared.iter().any(|prefix| prefix.covers(key)) {
+            true => Ok(None),
+            false => self.base.get(key),
+        }
     }
 }
 
 impl<R: Rows> Rows for Overlay<R> {
     fn get(&self, key: &RowKey) -> Result<Option<Row>, RowsError> {
-        if let Some(changed) = self.changes.rows.get(key) {
-            return Ok(changed.clone());
+        match self.rows.get(key) {
+            Some(changed) => Ok(changed.clone()),
+            None => self.get_unchanged(key),
         }
-        if let Some(row) = self.read.borrow().get(key) {
-            return Ok(Some(row.clone()));
-        }
-        if self.is_cleared(key) {
-            return Ok(None);
-        }
-        let row_below = self.base.get(key)?;
-        if let Some(row) = &row_below
-            && !self.base.keeps(key, row)
-        {
-            self.read.borrow_mut().insert(key.clone(), row.clone());
-        }
-        Ok(row_below)
     }
 }
 
 impl<R: Rows> RowsMut for Overlay<R> {
     fn put(&mut self, key: RowKey, row: Row) {
-        self.changes.rows.insert(key, Some(row));
+        self.rows.insert(key, Some(row));
     }
 
     /// The row is missing until it is put back.
     fn take(&mut self, key: &RowKey) -> Result<Option<Row>, RowsError> {
-        if let Some(changed) = self.changes.rows.get_mut(key) {
+        if let Some(changed) = self.rows.get_mut(key) {
             return Ok(changed.take());
         }
-        if let Some(row) = self.read.get_mut().remove(key) {
-            self.base.forget(key);
-            return Ok(Some(row));
-        }
-        if self.is_cleared(key) {
-            return Ok(None);
-        }
-        let row = self.base.get(key)?;
+        let row = self.get_unchanged(key)?;
         self.base.forget(key);
         Ok(row)
     }
 
     fn delete(&mut self, key: RowKey) {
-        self.changes.rows.insert(key, None);
+        self.rows.insert(key, None);
     }
 
     fn clear(&mut self, prefix: RowPrefix) {
-        self.changes.rows.retain(|key, _| !prefix.covers(key));
-        self.read.get_mut().retain(|key, _| !prefix.covers(key));
-        self.changes.cleared.insert(prefix);
+        self.rows.retain(|key, _| !prefix.covers(key));
+        self.cleared.insert(prefix);
     }
 }

@@ -98,6 +98,23 @@ pub enum RowKey {
     SafeRuns(u64),
 }
 
+impl RowKey {
+    /// The session of the [`RowPrefix`]es that can cover this key; empty if none can.
+    pub fn prefix_session(&self) -> &str {
+        match self {
+            Self::Variable(session_id, _)
+            | Self::Request(session_id, ..)
+            | Self::Program(session_id, _)
+            | Self::Tool(session_id, _)
+            | Self::Chunk(session_id, ..)
+            | Self::EndedJob(session_id, ..)
+            | Self::JobSteps(session_id, ..)
+            | Self::ConsumedSignal(session_id, ..) => session_id,
+            _ => "",
+        }
+    }
+}
+
 /// Key for a request among the answers that outlive sessions.
 pub(crate) fn outliving_request(session_id: &str, request_id: &str) -> String {
     format!("{}:{session_id}{request_id}", session_id.len())
@@ -136,7 +153,7 @@ pub enum RowPrefix {
 
 impl RowPrefix {
     /// The smallest key that the prefix can cover. Covered keys are consecutive.
-    pub(crate) fn first_key(&self) -> RowKey {
+    pub fn first_key(&self) -> RowKey {
         match self {
             Self::Variables(session_id) => RowKey::Variable(session_id.clone(), String::new()),
             Self::Requests(session_id) => RowKey::Request(session_id.clone(), 0, String::new()),
@@ -241,7 +258,7 @@ pub enum Row {
     /// For [`RowKey::Releases`].
     Releases(Arc<crate::ReleasesRow>),
     /// For [`RowKey::ReleasePart`].
-    ReleasePart(Vec<u8>),
+    ReleasePart(#[serde(with = "crate::byte_string")] Vec<u8>),
     /// For [`RowKey::ToolPace`].
     ToolPace(crate::PaceRow),
     /// For [`RowKey::JobSteps`].

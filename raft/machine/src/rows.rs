@@ -31,10 +31,6 @@ pub trait Rows {
     /// Remove a row from the store's cache, because it will be written soon. The caller then has the only reference and
     /// can change the row in place.
     fn forget(&self, _key: &RowKey) {}
-    /// Whether the store caches a row that was just read.
-    fn keeps(&self, _key: &RowKey, _row: &Row) -> bool {
-        false
-    }
     /// The chunks of a list, to its end or to its start. The first has the item that `key`, a [`RowKey::Chunk`], names.
     /// `None` if the store has no faster way than to read each row.
     fn list_chunks(&self, _key: &RowKey, _backwards: bool) -> Option<Chunks<'_>> {
@@ -298,10 +294,6 @@ impl<R: Rows + ?Sized> Rows for &R {
 
     fn forget(&self, key: &RowKey) {
         (**self).forget(key);
-    }
-
-    fn keeps(&self, key: &RowKey, row: &Row) -> bool {
-        (**self).keeps(key, row)
     }
 
     fn list_chunks(&self, key: &RowKey, backwards: bool) -> Option<Chunks<'_>> {

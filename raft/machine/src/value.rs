@@ -20,7 +20,7 @@ pub enum Value {
     #[default]
     Null,
     /// Bytes.
-    Bytes(Vec<u8>),
+    Bytes(#[serde(with = "crate::byte_string")] Vec<u8>),
     /// A JSON object, as the text that was sent. Values that JSON lacks are marked as described in `docs/reference/values.md`.
     Map(String),
     /// A JSON array, stored in the same way.
@@ -43,6 +43,7 @@ pub struct Sealed {
     pub key_id: String,
     /// The encrypted value.
     #[prost(bytes = "vec", tag = "2")]
+    #[serde(with = "crate::byte_string")]
     pub data: Vec<u8>,
 }
 

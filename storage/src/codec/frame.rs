@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
+use bincode::enc::write::SizeWriter;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
 use snakepit_machine::{Answer, Command, Outcome, Row};
@@ -106,6 +107,13 @@ pub(super) fn encode_as<T: Framed>(
     let sum = checksum(frame);
     frame[2..HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
     Ok(())
+}
+
+/// The size of a value's body, in bytes; `None` if it cannot be encoded.
+pub(crate) fn encoded_bytes(value: &impl Serialize) -> Option<usize> {
+    let mut size = SizeWriter::default();
+    bincode::serde::encode_into_writer(value, &mut size, config()).ok()?;
+    Some(size.bytes_written)
 }
 
 /// Check and decode a value.

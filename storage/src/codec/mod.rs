@@ -20,7 +20,9 @@ mod stored_proposal;
 
 pub use self::digest::{RowBytes, RowsDigest, RowsDigester};
 pub use self::frame::{Framed, decode, encode};
-pub(crate) use self::frame::{decode_first_applied, encode_answer_into, encode_into};
+pub(crate) use self::frame::{
+    decode_first_applied, encode_answer_into, encode_into, encoded_bytes,
+};
 pub use self::stored_event::StoredEvent;
 
 /// Maximum size of the body of an encoded value, in bytes.

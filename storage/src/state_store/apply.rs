@@ -51,8 +51,9 @@ impl StateStore {
         let db = self.db();
         context.write_points(&db, true)?;
         let mut cache = write(db.cache());
-        let effects = self.compute_effects(&mut cache, &*db, entries)?;
-        db.write(batch(&db, &*db, &effects)?, true)?;
+        let rows = ReadThrough::new(&mut cache, &*db);
+        let effects = fold::compute_effects(&rows, &self.summary(), entries)?;
+        db.write(batch(&db, &rows, &effects)?, true)?;
         let outcomes = self.publish(&mut context, cache, &db, effects)?;
         context.write_points(&db, true)?;
         Ok(outcomes)
@@ -73,9 +74,10 @@ impl StateStore {
         }
         // Readers hold this lock only for work in memory.
         let mut cache = write(db.cache());
-        let rows = UndecodedRows::new(Arc::clone(&db));
-        let effects = match self.compute_effects(&mut cache, &rows, entries) {
-            Err(_) if rows.missed() => return Ok(None),
+        let in_memory = UndecodedRows::new(Arc::clone(&db));
+        let rows = ReadThrough::new(&mut cache, &in_memory);
+        let effects = match fold::compute_effects(&rows, &self.summary(), entries) {
+            Err(_) if in_memory.missed() => return Ok(None),
             effects => effects?,
         };
         // Clearing a prefix reads the rows under it, possibly from disk.
@@ -83,7 +85,7 @@ impl StateStore {
             return Ok(None);
         }
         let batch = match batch(&db, &rows, &effects) {
-            Err(_) if rows.missed() => return Ok(None),
+            Err(_) if in_memory.missed() => return Ok(None),
             batch => batch?,
         };
         if !db.write(batch, false)? {
@@ -103,20 +105,11 @@ impl StateStore {
         context.write_points(&db, true)?;
         let mut cache = write(db.cache());
         let rows = ReadThrough::new(&mut cache, &*db);
-        let effects = fold::replay_events(rows, &self.summary(), events)?;
-        db.write(batch(&db, &*db, &effects)?, true)?;
+        let effects = fold::replay_events(&rows, &self.summary(), events)?;
+        db.write(batch(&db, &rows, &effects)?, true)?;
         self.publish(&mut context, cache, &db, effects)?;
         context.write_points(&db, true)?;
         Ok(())
-    }
-
-    fn compute_effects(
-        &self,
-        cache: &mut RowCache,
-        source: impl Rows,
-        entries: &[ApplyEntry],
-    ) -> io::Result<Effects> {
-        fold::compute_effects(ReadThrough::new(cache, source), &self.summary(), entries)
     }
 
     /// Make the written effects visible to readers.

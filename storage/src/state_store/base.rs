@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use rocksdb::{Direction, IteratorMode, WriteBatch};
 use snakepit_machine::{Overlay, RowsExt as _};
 
+use super::cache::{ReadThrough, RowCache};
 use super::db::{StateDb, decode_or_default};
 use super::dropped::{Directory, recorded_url};
 use super::pins::is_unavailable;
@@ -339,7 +340,8 @@ impl ScratchRows<'_> {
         self.state.check_room(0)?;
         self.loader.write()?;
         let Loader { db, batch } = &mut self.loader;
-        let mut rows = Overlay::new(&**db);
+        let mut cache = RowCache::default();
+        let mut rows = Overlay::new(ReadThrough::new(&mut cache, &**db));
         for stored in events {
             replay::check_next(chain, stored)?;
             snakepit_machine::replay(&mut rows, &replay::decode(stored)?).map_err(rows_error)?;

@@ -46,6 +46,8 @@ const OPEN_FILES_MAX: u64 = 1_000;
 const BLOOM_BITS: f64 = 10.0;
 /// Size of the filter for rows in memory, as a fraction of the write buffer.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.05;
+/// The same for the rows of jobs, which are larger and often rewritten.
+const JOBS_MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 
 /// Names of all column families. Those of the rows include `meta`.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
@@ -143,17 +145,31 @@ fn column(name: &str, cache: &Cache, dropped: Dropped) -> io::Result<Options> {
         table.set_bloom_filter(BLOOM_BITS, false);
     }
     let mut options = Options::default();
-    if is(RowColumn::Head) || is(RowColumn::Sessions) || is(RowColumn::Variables) {
-        // The same keys are written again and again. RocksDB remembers their places in memory instead of searching them.
+    // RocksDB remembers where in memory it has last inserted a key with the same prefix, and begins its search there.
+    let hint_prefix = if is(RowColumn::Head) || is(RowColumn::Sessions) || is(RowColumn::Variables)
+    {
+        // The same keys are written again and again.
+        Some("Noop")
+    } else if name == JOB_INDEX {
+        // Each list by time changes at its start.
+        Some("CappedPrefix.2")
+    } else {
+        None
+    };
+    if let Some(prefix) = hint_prefix {
+        let option = format!("memtable_insert_with_hint_prefix_extractor=rocksdb.{prefix}");
         options = options
-            .get_options_from_string("memtable_insert_with_hint_prefix_extractor=rocksdb.Noop")
+            .get_options_from_string(option)
             .map_err(rocksdb_error("set the options of the state"))?;
     }
-    if is(RowColumn::Requests) {
-        // Nearly every request id is searched once and does not exist. The filter detects this without a search in
-        // memory.
+    if is(RowColumn::Requests) || has_jobs {
+        // Nearly every request id, job name and attempt id is searched once and does not exist. The filter detects this
+        // without a search in memory.
         options.set_memtable_whole_key_filtering(true);
-        options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
+        options.set_memtable_prefix_bloom_ratio(match has_jobs {
+            true => JOBS_MEMTABLE_BLOOM_RATIO,
+            false => MEMTABLE_BLOOM_RATIO,
+        });
     }
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_compression_type(DBCompressionType::Lz4);

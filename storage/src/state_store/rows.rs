@@ -21,7 +21,7 @@ pub struct LatestRows {
 
 impl Rows for LatestRows {
     fn get(&self, key: &RowKey) -> Result<Option<Row>, RowsError> {
-        self.db.get(key)
+        cache::read_shared(self.db.cache(), key, || self.db.get(key))
     }
 }
 

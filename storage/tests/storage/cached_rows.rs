@@ -1,8 +1,11 @@
 //! Rows in memory are those that are stored, also while entries are applied and after a snapshot.
 
+mod twin;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::suite::{apply, command, create, delete, delete_variable, register};
+use crate::job_index::stage_snapshot;
+use crate::suite::{apply, command, create, delete_variable, register};
 use snakepit_machine::{Body, Rows, RowsExt as _, Value};
 use snakepit_storage::{StateStorage as _, StateStore};
 
@@ -31,34 +34,6 @@ fn value(rows: &impl Rows, name: &str) -> Option<Value> {
 }
 
 #[test]
-fn cached_rows_follow_every_kind_of_change() {
-    let (state, _dir) = open();
-    let text = |bytes| Value::String("x".repeat(bytes));
-    let session = || create("s", 60_000);
-    let steps = [
-        vec![],
-        vec![session(), register("s", "v", text(1))],
-        // This value is too large for the cache of decoded rows.
-        vec![register("s", "v", text(5_000))],
-        vec![register("s", "v", text(2))],
-        vec![delete_variable("s", "v")],
-        vec![register("s", "v", text(3))],
-        vec![delete("s"), session()],
-        vec![register("s", "v", text(4))],
-        vec![delete("s")],
-    ];
-    for (index, bodies) in (1..).zip(steps) {
-        run(&state, index, bodies);
-        let (cached, stored) = (state.cached_rows(), state.rows());
-        for _ in 0..2 {
-            assert_eq!(value(&cached, "v"), value(&stored, "v"), "entry {index}");
-            assert_eq!(cached.session("s").unwrap(), stored.session("s").unwrap());
-            assert_eq!(cached.head().unwrap(), stored.head().unwrap());
-        }
-    }
-}
-
-#[test]
 fn a_snapshot_replaces_cached_rows() {
     let [(source, _source_dir), (target, _target_dir)] = [open(), open()];
     let with = |name, value| vec![create("s", 60_000), register("s", name, number(value))];
@@ -66,12 +41,7 @@ fn a_snapshot_replaces_cached_rows() {
     run(&target, 1, with("old", 1));
     let earlier = target.cached_rows();
     assert_eq!(value(&earlier, "new"), None);
-    let snapshot = source.build_snapshot().unwrap();
-    let staged = target.staging(&snapshot.id).unwrap();
-    for file in std::fs::read_dir(&snapshot.path).unwrap() {
-        let file = file.unwrap();
-        std::fs::copy(file.path(), staged.join(file.file_name())).unwrap();
-    }
+    let staged = stage_snapshot(&source, &target);
     target.install_snapshot(&staged).unwrap();
     // A reader that began before keeps its state, and does not pass it on.
     assert_eq!(value(&earlier, "old"), Some(number(1)));

@@ -208,7 +208,7 @@ fn compare_deadlines(state: &StateStore, now_ms: u64) {
     assert_eq!(state.due(now_ms, SESSIONS.len()).unwrap().0, due);
 }
 
-fn stage_snapshot(source: &StateStore, target: &StateStore) -> std::path::PathBuf {
+pub fn stage_snapshot(source: &StateStore, target: &StateStore) -> std::path::PathBuf {
     let snapshot = source.build_snapshot().unwrap();
     let staged = target.staging(&snapshot.id).unwrap();
     for file in std::fs::read_dir(&snapshot.path)

@@ -7,6 +7,7 @@ mod commits;
 mod deleting;
 mod dropping;
 mod identity;
+mod job_costs;
 mod job_index;
 mod jobs;
 mod kill;

@@ -30,8 +30,10 @@ pub struct EndCall {
     pub error_type: String,
     /// The encoded response; empty unless journaled in full or needed for retries. At most
     /// [`crate::CALL_EXTRA_BYTES_MAX`] larger than a value.
+    #[serde(with = "crate::byte_string")]
     pub result: Vec<u8>,
     /// blake3 of the encoded response: 32 bytes, or empty.
+    #[serde(with = "crate::byte_string")]
     pub result_digest: Vec<u8>,
     /// Time in the worker, in microseconds.
     pub duration_us: u64,

@@ -88,6 +88,7 @@ pub struct PutReleasePart {
     /// Where the part begins in the bundle. A part that is already stored changes nothing.
     pub offset: u64,
     /// [`RELEASE_PART_BYTES`], or the rest of the bundle.
+    #[serde(with = "crate::byte_string")]
     pub data: Vec<u8>,
 }
 

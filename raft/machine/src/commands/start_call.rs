@@ -23,8 +23,10 @@ pub struct StartCall {
     pub idempotency_key: String,
     /// The encoded arguments; empty unless journaled in full. At most [`crate::CALL_EXTRA_BYTES_MAX`] larger than a
     /// value.
+    #[serde(with = "crate::byte_string")]
     pub arguments: Vec<u8>,
     /// blake3 of the encoded arguments: 32 bytes, or empty.
+    #[serde(with = "crate::byte_string")]
     pub arguments_digest: Vec<u8>,
     /// Time limit of the call, in milliseconds.
     pub deadline_ms: u64,

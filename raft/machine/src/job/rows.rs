@@ -37,6 +37,7 @@ pub struct JobRow {
     pub key: String,
     /// [`SubmitJob::digest`](crate::SubmitJob). If somebody else has first submitted the job, [`Self::submitter`] and
     /// [`Self::first_principal`] follow, each after a slash, because rows cannot get fields. [`submit_digest`] leaves them out.
+    #[serde(with = "crate::byte_string")]
     pub digest: Vec<u8>,
     /// What the submit overrides.
     pub options: JobOptions,

@@ -2,9 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
+use snakepit_machine::stored::JobEntryRecorded;
 use snakepit_machine::{
-    Body, Commit, CommitJobs, EndAttempt, JobQueue, JobRules, Row, RowKey, StartJob, StopJobs,
-    StopOutcome, StoppedJob, SubmitJob, VERSIONS, attempt_id,
+    AppendJournal, Body, Command, Commit, CommitJobs, CommittedCall, EndAttempt, EndCall, JobQueue,
+    JobRules, Row, RowKey, StartJob, StopJobs, StopOutcome, StoppedJob, SubmitJob, VERSIONS,
+    VariableChange, attempt_id,
 };
 use snakepit_storage::{ApplyEntry, EntryPayload, StateStorage};
 
@@ -76,9 +78,58 @@ pub fn end(session: &str, call_id: &str, outcome: &str) -> Body {
     commit_jobs(session, Vec::new(), Some(end))
 }
 
+/// End an attempt as a node does: with its result and its changes.
+pub fn finish(
+    session: &str,
+    call_id: &str,
+    outcome: &str,
+    changes: Vec<VariableChange>,
+) -> Command {
+    let mut body = end(session, call_id, outcome);
+    if let Body::CommitJobs(CommitJobs { commit, .. }) = &mut body {
+        commit.changes = changes;
+        commit.call = Some(CommittedCall::End(Box::new(EndCall {
+            session_id: session.into(),
+            call_id: call_id.into(),
+            tool: "train".into(),
+            outcome: outcome.into(),
+            result: b"result".into(),
+            ..EndCall::default()
+        })));
+    }
+    from_attempt(call_id, command(call_id, body))
+}
+
+/// Append entries of steps to a journal of this length.
+pub fn append_journal(session: &str, call_id: &str, length: u32, phases: &[&str]) -> Command {
+    let entries = phases.iter().map(|phase| JobEntryRecorded {
+        phase: (*phase).into(),
+        kind: "step".into(),
+        operation: "fetch".into(),
+        ..JobEntryRecorded::default()
+    });
+    let mut body = AppendJournal {
+        length,
+        entries: entries.collect(),
+        changes: CommitJobs::default(),
+    };
+    body.changes.commit.session_id = session.into();
+    from_attempt(call_id, command("", Body::AppendJournal(body)))
+}
+
+pub fn from_attempt(call_id: &str, mut command: Command) -> Command {
+    command.origin.call_id = call_id.into();
+    command
+}
+
 pub fn at_latest_version(index: u64, time_ms: u64, bodies: Vec<Body>) -> ApplyEntry {
     let commands = bodies.into_iter().map(|body| command("", body));
-    let mut entry = apply(index, time_ms, commands.collect());
+    entry_with(index, time_ms, commands.collect())
+}
+
+/// An entry at the latest version.
+pub fn entry_with(index: u64, time_ms: u64, commands: Vec<Command>) -> ApplyEntry {
+    let mut entry = apply(index, time_ms, commands);
     if let EntryPayload::Proposal(proposal) = &mut entry.payload {
         proposal.version = *VERSIONS.end();
     }

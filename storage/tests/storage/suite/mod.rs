@@ -8,9 +8,10 @@ use std::io;
 use std::sync::mpsc::sync_channel;
 
 use snakepit_machine::{
-    BindWorker, Body, Command, CreateSession, DeleteSession, DeleteVariable, ExpireSession, Limits,
-    Origin, Proposal, PutPool, RegisterVariable, RemovePool, SetVariable, SetVariables, StartCall,
-    TouchSession, Value,
+    BindWorker, Body, ChangeAction, Command, CreateSession, DeleteSession, DeleteVariable,
+    ExpireSession, Limits, ListChange, ListItems, Origin, Proposal, PutPool, RegisterVariable,
+    RemovePool, Rows, RowsExt as _, SetVariable, SetVariables, StartCall, TouchSession, Value,
+    VariableChange,
 };
 use snakepit_storage::{ApplyEntry, EntryId, EntryPayload, Flushed, LogEntry, codec};
 
@@ -114,6 +115,23 @@ pub fn set(
         }],
         metadata: Default::default(),
     })
+}
+
+/// Add an item to a list, which may be missing from `rows`.
+pub fn extend_list(rows: &impl Rows, session: &str, name: &str) -> VariableChange {
+    let row = rows.variable_named(session, name).unwrap();
+    VariableChange {
+        name: name.into(),
+        action: ChangeAction::List(ListChange {
+            remove_last: 0,
+            items: Ok(ListItems::of_text("[1]")),
+            expected_length: None,
+            return_removed: false,
+            opened: None,
+        }),
+        rules_position: row.map_or(0, |row| row.rules_position),
+        written_at: String::new(),
+    }
 }
 
 pub fn delete_variable(session: &str, name: &str) -> Body {

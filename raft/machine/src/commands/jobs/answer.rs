@@ -23,6 +23,7 @@ pub struct AnswerJob {
     /// The position of the event that asked the question.
     pub question: u64,
     /// Encoded like the result of a step, and encrypted in a sealed session.
+    #[serde(with = "crate::byte_string")]
     pub value: Vec<u8>,
 }
 

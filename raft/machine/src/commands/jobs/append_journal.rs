@@ -1,4 +1,5 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -48,16 +49,18 @@ impl CommandBody for AppendJournal {
         let job = rows.job_of_call(call_id)?;
         let job = job.filter(|job| job.session_id == self.changes.commit.session_id);
         let job = job.ok_or_else(|| Rejection::fenced(call_id))?;
-        let workflow = rows
-            .workflow(&job.session_id, &job.name)?
-            .unwrap_or_default();
+        let key = RowKey::JobSteps(job.session_id.clone(), OPEN_EPOCH, job.name.clone());
+        let (workflow, has_steps) = match rows.get(&key)? {
+            Some(Row::Workflow(workflow)) => (workflow, false),
+            other => (Arc::default(), matches!(other, Some(Row::JobSteps(_)))),
+        };
         check_size(
             "the journal entry",
             self.entries_bytes() as u64,
             context.limits,
         )?;
         self.check_fields(&job, &workflow)?;
-        self.check_state(rows, &job, &workflow)?;
+        self.check_state(&job, &workflow, has_steps)?;
 
         let mut entries = self.entries.clone();
         let mut length = self.length;
@@ -153,31 +156,30 @@ impl AppendJournal {
 
     fn check_state(
         &self,
-        rows: &dyn Rows,
         job: &JobRow,
         workflow: &WorkflowRow,
-    ) -> Result<(), DecideError> {
-        let id = job.id();
-        let rejection = if rows
-            .job_steps(&job.session_id, OPEN_EPOCH, &job.name)?
-            .is_some()
-        {
-            Rejection::invalid(format!(
-                "job {id} has stored steps, so it cannot become a workflow; hint: let it finish with @durable"
-            ))
+        has_steps: bool,
+    ) -> Result<(), Rejection> {
+        if has_steps {
+            Err(Rejection::invalid(format!(
+                "job {} has stored steps, so it cannot become a workflow; hint: let it finish with @durable",
+                job.id()
+            )))
         } else if job.is_stopped() {
-            Rejection::conflict(format!(
-                "job {id} was stopped before it began; hint: end the attempt"
-            ))
+            Err(Rejection::conflict(format!(
+                "job {} was stopped before it began; hint: end the attempt",
+                job.id()
+            )))
         } else if workflow.length != self.length {
-            Rejection::conflict(format!(
-                "the journal of job {id} has {} entries, not {}; hint: load it again",
-                workflow.length, self.length
-            ))
+            Err(Rejection::conflict(format!(
+                "the journal of job {} has {} entries, not {}; hint: load it again",
+                job.id(),
+                workflow.length,
+                self.length
+            )))
         } else {
-            return Ok(());
-        };
-        Err(rejection.into())
+            Ok(())
+        }
     }
 
     /// The position of each submitted job. A submit without an event stands for the job that already has its name.

@@ -21,6 +21,7 @@ pub struct PutStep {
     /// Of the step's name and arguments: 32 bytes, keyed in a sealed session.
     pub digest: Vec<u8>,
     /// Encrypted in a sealed session. At most [`crate::CALL_EXTRA_BYTES_MAX`] larger than a value.
+    #[serde(with = "crate::byte_string")]
     pub result: Vec<u8>,
 }
 

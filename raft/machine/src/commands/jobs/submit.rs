@@ -38,9 +38,11 @@ pub struct SubmitJob {
     /// Its idempotency key: 1 to 256 bytes. It is random, but a retry of an ended job takes [`JobRow::key`].
     pub key: String,
     /// The encoded arguments, encrypted in a sealed session. At most [`crate::CALL_EXTRA_BYTES_MAX`] larger than a value.
+    #[serde(with = "crate::byte_string")]
     pub arguments: Vec<u8>,
     /// 32 bytes, keyed in a sealed session. Submits with the same tool and digest are equal. So it covers the arguments and
     /// the options as the caller gave them, but nothing that the node adds, such as `key` or the first time of `cron`.
+    #[serde(with = "crate::byte_string")]
     pub digest: Vec<u8>,
     /// Metadata for its calls, never encrypted: at most `metadata_bytes_max`. Only the event has it. From
     /// version 10, a serial job can have [`SERIAL_GUESS`](crate::SERIAL_GUESS) here.

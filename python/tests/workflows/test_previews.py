@@ -1,9 +1,11 @@
 """What a journal keeps of a step's arguments."""
 
+import copy
 import dataclasses
+import inspect
 import json
 from collections import deque
-from typing import Annotated
+from typing import Annotated, Any
 from unittest import mock
 
 import pydantic
@@ -12,7 +14,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from snakepit import sleep, step
+from snakepit._values._copying import copy_data
 from snakepit.errors import Invalid
+from snakepit.worker._jobs._step_results import StepResults
 from snakepit.worker._jobs._step_values import StepValues
 from snakepit.worker._workflows._arguments import Arguments
 from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX, canonical
@@ -136,6 +140,7 @@ NEARLY_JSON = st.recursive(
 @example(["-u", "me:pw"])
 @example({"JWT": "a"})
 @example({"Credentials": "a"})
+@example({"COOK\u0130E": "a"})
 def test_the_fast_path_for_plain_data_records_the_same(value):
     def record():
         try:
@@ -145,6 +150,99 @@ def test_the_fast_path_for_plain_data_records_the_same(value):
         assert given.text == canonical(given.forms)
         return given.text, given.preview(), given.digests(), given.have_changed()
 
-    with mock.patch("snakepit.worker._workflows._arguments.is_json", return_value=False):
+    with (
+        mock.patch("snakepit.worker._workflows._arguments.is_json", return_value=False),
+        mock.patch("snakepit.worker._workflows._arguments.scalar_json", return_value=None),
+        mock.patch("snakepit.worker._workflows._previews.may_redact", return_value=True),
+    ):
         expected = record()
     assert record() == expected
+
+
+def test_a_known_secret_is_hidden_although_json_escapes_it(monkeypatch):
+    monkeypatch.setenv("DATABASE_URL", "postgres://app:h%C3%BCnter%222@db/shop")
+    assert json.loads(arguments('é😀 hünter"2').preview().text)["value"] == "é😀 ***"
+
+
+@given(NEARLY_JSON, st.sampled_from([Any, str, int, float, bool, None]))
+def test_the_fast_path_for_scalar_results_stores_the_same(value, hint):
+    def store(*, is_fast):
+        def function() -> hint: ...
+
+        results = StepResults(function, "send", converts=False)
+        if not is_fast:
+            results._scalar_urls = {}
+        try:
+            stored, delivered = results.encode(value)
+        except Invalid as error:
+            return str(error)
+        return stored, repr(delivered), repr(results.read(stored))
+
+    assert store(is_fast=True) == store(is_fast=False)
+
+
+@given(st.lists(st.none(), max_size=4), st.lists(st.sampled_from("abcz")))
+def test_arguments_are_bound_as_python_binds_them(positional, names):
+    def function(a, b, c=1): ...
+
+    named = dict.fromkeys(names, 2)
+    values = StepValues(function, "send", converts=True)
+    try:
+        expected = inspect.signature(function).bind(*positional, **named).arguments
+    except TypeError:
+        with pytest.raises(TypeError):
+            values.passed(tuple(positional), named)
+    else:
+        assert list(values.passed(tuple(positional), named).items()) == list(expected.items())
+
+
+@dataclasses.dataclass(eq=False)
+class Node:
+    content: Any = None
+
+
+@dataclasses.dataclass(slots=True)
+class Slotted:
+    content: Any
+
+
+@dataclasses.dataclass
+class Forgetful:
+    content: Any
+
+    def __getstate__(self):
+        return {"content": None}
+
+
+class Box(pydantic.BaseModel):
+    content: Any = None
+
+
+class Private(Box):
+    _notes: list[int] = pydantic.PrivateAttr([1])
+
+
+def containers(values):
+    makers = [Node, Slotted, Forgetful, pydantic.RootModel, lambda it: [it, it], lambda it: (it,)]
+    makers += [lambda it, kind=kind: kind(content=it) for kind in (dict, Box, Private, Settings)]
+    makers.append(lambda it: Node({(key := Node(it)): key}))
+    return st.builds(lambda make, it: make(it), st.sampled_from(makers), values)
+
+
+def objects_in(value, numbers):
+    """The structure of a value, in which a number stands for an object that has occurred before."""
+    if value is None or isinstance(value, int | str | type):
+        return value
+    if id(value) in numbers:
+        return numbers[id(value)][0]
+    numbers[id(value)] = (len(numbers), value)
+    if isinstance(value, dict | list | tuple | set):
+        parts = value.items() if isinstance(value, dict) else sorted(value) if type(value) is set else value
+    else:
+        parts = [value.__getstate__()]
+    return [type(value), *(objects_in(part, numbers) for part in parts)]
+
+
+@given(containers(st.recursive(st.integers() | st.builds(Box), containers)))
+def test_a_copy_is_the_one_that_deepcopy_makes(value):
+    assert objects_in([value, copy_data(value)], {}) == objects_in([value, copy.deepcopy(value)], {})

@@ -7,6 +7,7 @@ import copy
 import functools
 from collections import deque
 from collections.abc import Collection, Mapping
+from itertools import chain, repeat
 from typing import Any
 
 from snakepit._tools import _arrays, _completion, _details
@@ -40,7 +41,7 @@ def fits(parsed: Type, value: Any) -> bool:
                 isinstance(value, parsed.origin) and _all_fit(key, value) and _all_fit(item, value.values())
             )
         case "record" | "struct" if not parsed.is_pydantic:
-            return isinstance(value, parsed.cls) and all(_field_fits(it, value) for it in parsed.fields)
+            return isinstance(value, parsed.cls) and all(map(_field_fits, parsed.fields, repeat(value)))
         case "array" if dtype := _arrays.dtype_of(parsed):
             return isinstance(value, parsed.origin) and value.dtype.type is dtype
     try:
@@ -52,8 +53,13 @@ def fits(parsed: Type, value: Any) -> bool:
 def _all_fit(parsed: Type, items: Any) -> bool:
     if parsed.kind == "any" or not isinstance(items, Collection):
         return True
-    is_exact = parsed.kind in ("class", "model") and {parsed.origin}.issuperset(map(type, items))
-    return is_exact or all(fits(parsed, item) for item in items)
+    if parsed.kind in ("class", "model", "map") and {parsed.origin}.issuperset(map(type, items)):
+        if parsed.kind != "map":
+            return True
+        if parsed.origin is dict:
+            keys, values = [*chain(*items)], [*chain(*map(dict.values, items))]
+            return _all_fit(parsed.args[0], keys) and _all_fit(parsed.args[1], values)
+    return all(map(fits, repeat(parsed), items))
 
 
 def _field_fits(field: Field, value: Any) -> bool:
@@ -71,7 +77,7 @@ def conform(parsed: Type, value: Any) -> Any:
     with contextlib.suppress(MisfitError, TypeError):
         if len(choices) == 1 and fits(parsed, conformed := _conform_parts(choices[0], value)):
             return conformed
-    converted = _reader(parsed)(_encoding.as_received(value, _encoding.mark_array))
+    converted = reader_of(parsed)(_encoding.as_received(value, _encoding.mark_array))
     details = _details.describe_result(value, parsed)
     return _completion.complete_result(converted, details) if details else converted
 
@@ -105,5 +111,6 @@ def _conform_parts(parsed: Type, value: Any) -> Any:
 
 
 @functools.lru_cache(maxsize=1024)
-def _reader(parsed: Type) -> Reader:
+def reader_of(parsed: Type) -> Reader:
+    """The `strict_reader` of a type, which is slow to make."""
     return strict_reader(parsed)

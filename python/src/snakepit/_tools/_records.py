@@ -43,6 +43,7 @@ class RecordClass:
         self.parsed = parsed
         self.kind: Any = parsed.origin
         self.is_model = parsed.kind == "model"
+        self._is_open = parsed.is_open
         # SDKs exclude fields from their requests, and not because these are secret.
         self.is_from_sdk = _models.is_from_sdk(self.kind)
         # A struct's tag and an `InitVar` aren't attributes.
@@ -66,6 +67,11 @@ class RecordClass:
         fields = sorted((name, str(it.type.hint)) for name, it in self.fields.items())
         used = [getattr(getattr(hook, "__code__", None), "co_names", ()) for hook in self._hooks]
         return zlib.crc32(_ADDRESS.sub("", repr([fields, sorted(self._declared_hidden), used])).encode())
+
+    @cached_property
+    def model_fields(self) -> set[str]:
+        """The names of all fields of a model. pydantic's own attribute is slow."""
+        return set(self.kind.model_fields)
 
     @cached_property
     def required(self) -> set[str]:
@@ -166,7 +172,7 @@ class RecordClass:
         if instance is None:
             instance = object.__new__(self.kind)
             if self.is_model:
-                object.__setattr__(instance, "__pydantic_extra__", {} if self.parsed.is_open else None)
+                object.__setattr__(instance, "__pydantic_extra__", {} if self._is_open else None)
                 object.__setattr__(instance, "__pydantic_private__", {} if self._private else None)
                 if visible.keys() == self.fields.keys():
                     object.__setattr__(instance, "__dict__", visible)

@@ -48,6 +48,8 @@ def form(value: Any) -> Any:
         return value.value
     if _is_plain_model(kind):
         return _library_forms.form(value)
+    if (names := _data_fields(kind, has_safe_defaults())) is not None:
+        return {name: getattr(value, name) for name in names}
     if isinstance(value, _TEXTS):
         return str(value)
     if isinstance(value, os.PathLike):
@@ -60,16 +62,17 @@ def form(value: Any) -> Any:
         return dict(value)
     if isinstance(value, (Sequence, Set, ValuesView)):
         return list(value)
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        names = (field.name for field in dataclasses.fields(value))
-        return {name: getattr(value, name) for name in names if not _is_excluded(kind, name)}
     return _library_forms.form(value)
 
 
-def _is_excluded(kind: type, name: str) -> bool:
-    """Whether a data class of pydantic hides a field. The step keys of earlier jobs include it."""
-    field = getattr(kind, "__pydantic_fields__", {}).get(name)
-    return field is not None and bool(field.exclude) and not is_from_sdk(kind) and has_safe_defaults()
+@functools.lru_cache(maxsize=1024)
+def _data_fields(kind: type, excludes: bool) -> list[str] | None:
+    """The fields in a data class's form. The step keys of earlier jobs include those that pydantic hides."""
+    if not dataclasses.is_dataclass(kind) or issubclass(kind, (type, *_TEXTS, *_OTHERS)):
+        return None
+    declared = getattr(kind, "__pydantic_fields__", {}) if excludes and not is_from_sdk(kind) else {}
+    names = (field.name for field in dataclasses.fields(kind))
+    return [name for name in names if name not in declared or not declared[name].exclude]
 
 
 def has_form(kind: type) -> bool:

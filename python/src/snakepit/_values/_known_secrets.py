@@ -7,10 +7,11 @@ Libraries print the parts of a URL separately, so it knows the secret parts too.
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 from weakref import WeakValueDictionary
@@ -43,6 +44,7 @@ _PATH_OF_WORDS: Final = re.compile(r"(?:[/_.-](?:v\d|[a-z]{0,15}+))*+")
 # A development password such as `postgres` would match all over ordinary text.
 _WORD_OR_NUMBER: Final = re.compile(r"[A-Z]?[a-z_-]{0,15}|\d{0,11}")
 _CHARS_MIN: Final = 6
+_LEAVES: Final = frozenset((str, int, float, bool, type(None)))
 # The secrets of each call, for as long as that call exists.
 _by_call: Final[WeakValueDictionary[int, set[str]]] = WeakValueDictionary()
 
@@ -55,7 +57,12 @@ class _Environment:
 
 def is_secret(value: object) -> bool:
     """Whether a value is a `SecretStr` or the like."""
-    kind = type(value)
+    kind: Any = type(value)
+    return _is_secret_class(kind)
+
+
+@functools.lru_cache(maxsize=1024)
+def _is_secret_class(kind: type) -> bool:
     if not callable(getattr(kind, "get_secret_value", None)):
         return False
     # A worker redacts the report of a failed import too, so this module must need little.
@@ -97,16 +104,18 @@ def hide_in_log(text: str) -> str:
     return hide(text, set().union(*(secrets() or () for secrets in _by_call.valuerefs())))
 
 
-def nested(value: object) -> Iterator[Any]:
+def nested(value: object) -> list[Any]:
     """A value, and everything in its containers and records. It doesn't look inside a `SecretStr`."""
     values: list[Any] = [value]
     seen = set()
     for item in values:
-        yield item
-        if type(item) not in (str, int, float) and id(item) not in seen:
+        if type(item) not in _LEAVES and id(item) not in seen:
             seen.add(id(item))
-            with contextlib.suppress(Exception):
-                values.extend(() if is_secret(item) else _members(item))
+            try:
+                values += _members(item)
+            except Exception:  # noqa: S112
+                continue
+    return values
 
 
 def _hide(text: str, known: list[str]) -> str:
@@ -204,24 +213,29 @@ def _url_pattern(character: str) -> str:
 
 def _secrets_in(arguments: object) -> list[str]:
     found = []
-    for value in nested(arguments):
-        if type(value) in (str, int, float):
-            continue
+    values = nested(arguments)
+    kinds = set(filter(_is_secret_class, set(map(type, values))))
+    for value in (it for it in values if type(it) in kinds) if kinds else ():
         with contextlib.suppress(Exception):
-            if is_secret(value):
-                secret = value.get_secret_value()
-                found.append(
-                    (
-                        secret.decode(errors="surrogateescape") if isinstance(secret, bytes) else str(secret)
-                    ).strip()
-                )
+            secret = value.get_secret_value()
+            text = secret.decode(errors="surrogateescape") if isinstance(secret, bytes) else str(secret)
+            found.append(text.strip())
     return found
 
 
-def _members(value: Any) -> Iterable[Any]:
-    kind = type(value)
-    if issubclass(kind, dict | list | tuple | set | frozenset):
+def _members(value: Any) -> list[Any]:
+    kind: Any = type(value)
+    if (names := _attribute_names(kind)) is None:
         return list(value.values() if issubclass(kind, dict) else value)
-    names = [*getattr(kind, "model_fields", ()), *getattr(kind, "__dataclass_fields__", ())]
-    names += [it.name for it in getattr(kind, "__attrs_attrs__", ())]
     return [getattr(value, name, None) for name in names]
+
+
+@functools.lru_cache(maxsize=1024)
+def _attribute_names(kind: type) -> list[str] | None:
+    """None for a container."""
+    if _is_secret_class(kind):
+        return []
+    if issubclass(kind, dict | list | tuple | set | frozenset):
+        return None
+    names = [*getattr(kind, "model_fields", ()), *getattr(kind, "__dataclass_fields__", ())]
+    return names + [it.name for it in getattr(kind, "__attrs_attrs__", ())]

@@ -91,13 +91,27 @@ _NOT_SECRET: Final = re.compile(r"None|null|True|False|true|false|\*\*\*")
 _WORD: Final = re.compile(r"[\\\"']*+[\w.+/-]++")
 _NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?")
 _NAME: Final = re.compile(r"[\w.-]{1,80}")
-# Matches lowercase text, which is several times faster than ignoring the case.
-_MAYBE: Final = re.compile(
-    r"bearer|auth|key|token|sec(?:ret|_)|pass|cookie|sk-|k_live|k_test|hf_|gh[oprsu]_|_pat_|xox|aiza|eyj|://"
-    r"|appid=|sig=|signature=|pwd|/bot"
+# Every pattern needs one of these. Searching lowercase text is several times faster than ignoring the case.
+_MARKERS: Final = (
+    *("bearer", "auth", "key", "token", "secret", "sec_", "pass", "pwd", "cookie", "appid=", "sig="),
+    *("signature=", "://", "/bot", "sk-", "k_live", "k_test", "hf_", "_pat_", "aiza", "eyj"),
+    *("gho_", "ghp_", "ghr_", "ghs_", "ghu_", "xoxa-", "xoxb-", "xoxp-", "xoxs-"),
 )
-# The names that `redact_value` knows besides those.
-_MAYBE_NAME: Final = re.compile(r'credent|jwt|"-u"|"--user"')
+# The names that `redact_value` knows besides those. Its patterns take the two Turkish letters for an i.
+_NAME_MARKERS: Final = ("credent", "jwt", '"-u"', '"--user"', "cook\u0131", "cooki\u0307")
+# The characters of JSON and English text, without the rarest ones. The most frequent come last.
+_BY_FREQUENCY: Final = 'k-xbpwyfgucmdlhrsnioate:"'
+
+
+def _any_of(words: tuple[str, ...]) -> re.Pattern[str]:
+    """Looks for the rarest character of each word first, because `re` skips all others quickly."""
+    tails = (word[word.index(min(word, key=_BY_FREQUENCY.find)) :] for word in words)
+    pairs = zip(map(re.escape, tails), map(re.escape, words), strict=True)
+    return re.compile("|".join(f"{tail}(?<={word})" for tail, word in pairs))
+
+
+_MAYBE: Final = _any_of(_MARKERS)
+_MAYBE_IN_JSON: Final = _any_of(_MARKERS + _NAME_MARKERS)
 
 
 def redact(text: str) -> str:
@@ -154,8 +168,12 @@ def redact_value(value: Any, *, is_in_list: bool = False) -> Any:
 
 def may_redact(json_text: str) -> bool:
     """False if `redact_value` would certainly leave this JSON's data unchanged. It is much faster."""
-    folded = json_text.casefold()
-    return bool(_MAYBE.search(folded) or _MAYBE_NAME.search(folded)) or hide(json_text) != json_text
+    if _MAYBE_IN_JSON.search(json_text.casefold()):
+        return True
+    if "\\" in json_text:
+        # A known secret may have a character that JSON escapes.
+        json_text = json_text.encode("latin-1", "backslashreplace").decode("unicode_escape")
+    return hide(json_text) != json_text
 
 
 def _redact(text: str, *, is_strict: bool, is_message: bool = False) -> str:

@@ -38,6 +38,8 @@ _Place = tuple[Any, ...]
 class _Restorer:
     def __init__(self) -> None:
         self._found: dict[str, Any] = {}
+        # By the ids of descriptions whose class doesn't depend on the place. A list's items often share one.
+        self._records: dict[int, RecordClass] = {}
 
     def restore(self, form: Any, description: Description | None, place: _Place) -> Any:
         if description is None:
@@ -45,6 +47,8 @@ class _Restorer:
         if "parts" in description or "each" in description:
             return self._container(form, description, place)
         try:
+            if (record := self._records.get(id(description))) is not None:
+                return self._record(record, form, description)
             return self._object(form, description, place)
         except MisfitError:
             raise
@@ -83,6 +87,8 @@ class _Restorer:
         if "dump" in description:
             return _from_dump(kind, form, description["dump"])
         if "version" in description and (record := record_class(kind)) is not None:
+            if kind is self._find(description["class"]) and not _is_generic(kind):
+                self._records[id(description)] = record
             return self._record(record, form, description)
         state = self.restore(form, description.get("state"), place)
         detail_form, detail_description = description.get("detail", (None, None))
@@ -98,8 +104,7 @@ class _Restorer:
                 variant := _classes.find_hint([path, *description["arguments"]])
             ):
                 return variant
-            is_generic = bool(getattr(kind, "__pydantic_generic_metadata__", {}).get("parameters"))
-            variants = _type_at(place).choices if is_generic else ()
+            variants = _type_at(place).choices if _is_generic(kind) else ()
             return next((it.origin for it in variants if _is_variant(it.origin, kind)), kind)
         name = path.replace(":", ".").rpartition(".")[2]
         classes = [it.origin for it in _type_at(place).choices if it.sent is not None or _is_enum(it)]
@@ -135,7 +140,7 @@ class _Restorer:
         if has_changed and (missing := [name for name in record.fields if not hasattr(instance, name)]):
             raise MisfitError(f"lacks the new field {missing[0]}, because {record.kind.__name__} rejects it")
         if record.is_model:
-            given = {*record.kind.model_fields, *fields} - unset
+            given = record.model_fields.union(fields) - unset
             object.__setattr__(instance, "__pydantic_fields_set__", given)
         if "hidden" in description:
             for name, item in description["kept"].items():
@@ -190,6 +195,10 @@ def _type_at(place: _Place) -> Type:
 
 def _is_enum(parsed: Type) -> bool:
     return isinstance(parsed.origin, type) and issubclass(parsed.origin, Enum)
+
+
+def _is_generic(kind: type) -> bool:
+    return bool(getattr(kind, "__pydantic_generic_metadata__", {}).get("parameters"))
 
 
 def _is_variant(kind: Any, generic: type) -> bool:

@@ -38,6 +38,7 @@ class _Taker:
         self._converted = 0
         # The ids of the records around the current value.
         self._outer: set[int] = set()
+        self._names: dict[type, Description | None] = {}
 
     def take(self, value: Any, depth: int) -> Taken:
         kind: Any = type(value)
@@ -59,8 +60,8 @@ class _Taker:
         if (known := kind_of(kind)) and can_restore(known, value) and (named := self._name(kind)):
             state, detail = known.split(value)
             if detail is not None:
-                named["detail"] = list(self.take(detail, _encoding.DEPTH_MAX))
-            return _with_state(named, self.take(state, depth))
+                named = named | {"detail": list(self.take(detail, _encoding.DEPTH_MAX))}
+            return _with_state(dict(named), self.take(state, depth))
         return self._documented_form(value, depth)
 
     def _documented_form(self, value: Any, depth: int) -> Taken:
@@ -75,6 +76,11 @@ class _Taker:
 
     def _name(self, kind: type) -> Description | None:
         """The part of a description that names a class; None if a replay couldn't find the class."""
+        if kind not in self._names:
+            self._names[kind] = self._new_name(kind)
+        return self._names[kind]
+
+    def _new_name(self, kind: type) -> Description | None:
         origin, arguments = _classes.split_generic(_hidden.original_class(kind))
         named: Description = {"class": _classes.path_of(origin)}
         if arguments and None not in (paths := list(map(_classes.describe_hint, arguments))):
@@ -144,8 +150,10 @@ class _Taker:
 
     def _record(self, record: RecordClass, value: Any, named: Description, depth: int) -> Taken:
         visible, hidden = record.split(value, in_model=True)
-        defaults = [name for name, item in visible.items() if _is_default_secret(record, name, item)]
-        if defaults:
+        objects = [name for name, item in visible.items() if type(item) not in _SCALARS]
+        if defaults := objects and [
+            name for name in objects if _is_default_secret(record, name, visible[name])
+        ]:
             visible = {name: item for name, item in visible.items() if name not in defaults}
         if record.is_model and len(visible) + len(defaults) < len(record.fields):
             visible = visible | _managed_fields(record, value, visible)
@@ -180,7 +188,7 @@ def _managed_fields(record: RecordClass, value: Any, visible: dict[str, Any]) ->
 
 
 def _is_default_secret(record: RecordClass, name: str, item: Any) -> bool:
-    if type(item) in _SCALARS or not _hidden.is_pydantic_secret(type(item)):
+    if not _hidden.is_pydantic_secret(type(item)):
         return False
     if (field := record.fields.get(name)) is None:
         return False

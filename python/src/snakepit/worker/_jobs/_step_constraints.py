@@ -10,7 +10,7 @@ import contextlib
 from enum import Enum
 from typing import Any, Final
 
-from snakepit._tools._readers import Readers
+from snakepit._tools._conforming import reader_of
 from snakepit._tools._types import Type
 from snakepit._values import _encoding, _forms, _snapshots, _tool_values
 from snakepit._values._misfit import MisfitError
@@ -20,11 +20,10 @@ from snakepit.errors import Invalid
 _WRONG_SHAPE: Final = ("missing", "_type", "_parsing", "int_from_float", "is_instance_of", "tag_not_found")
 
 
-def find_violation(parsed: Type, value: Any, readers: Readers | None = None) -> MisfitError | None:
+def find_violation(parsed: Type, value: Any) -> MisfitError | None:
     """The error for a violated constraint at any depth, even behind a harmless misfit."""
     if _snapshots.is_from_sdk(type(value)):
         return None
-    readers = readers or Readers(strict=True, limits=False)
     try:
         plain = _tool_values.decode(*_tool_values.encode(value, hook=_encoding.mark_array))
     except Invalid:
@@ -32,10 +31,8 @@ def find_violation(parsed: Type, value: Any, readers: Readers | None = None) -> 
     violations = []
     for choice in parsed.choices:
         try:
-            reader = readers.reader(choice)
+            reader = reader_of(choice)
         except MisfitError:
-            return None
-        if reader is None:
             return None
         try:
             reader(plain)
@@ -43,7 +40,7 @@ def find_violation(parsed: Type, value: Any, readers: Readers | None = None) -> 
             if choice.origin is bool or (value is not None and _is_enumeration(choice)):
                 violations.append(error)
             elif _has_shape(choice, plain):
-                if (violation := _find_inside(choice, value, error, readers)) is None:
+                if (violation := _find_inside(choice, value, error)) is None:
                     return None
                 violations.append(violation)
         else:
@@ -51,7 +48,7 @@ def find_violation(parsed: Type, value: Any, readers: Readers | None = None) -> 
     return violations[0] if violations else None
 
 
-def _find_inside(parsed: Type, value: Any, error: MisfitError, readers: Readers) -> MisfitError | None:
+def _find_inside(parsed: Type, value: Any, error: MisfitError) -> MisfitError | None:
     is_class = parsed.kind in ("model", "record", "struct")
     if is_class and parsed.origin in type(value).__mro__[1:]:
         # A subclass has its own rules.
@@ -60,7 +57,7 @@ def _find_inside(parsed: Type, value: Any, error: MisfitError, readers: Readers)
         return error
     for key, part in _parts(value).items():
         place = str(key) if parsed.kind == "map" else key
-        if (violation := find_violation(parsed.at(place), part, readers)) is not None:
+        if (violation := find_violation(parsed.at(place), part)) is not None:
             violation.add_step(place)
             return violation
     return None

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import json
 import zlib
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
@@ -20,6 +21,7 @@ from snakepit._running import has_safe_defaults
 from snakepit._tools import _conforming
 from snakepit._tools._durable import mark_final
 from snakepit._values import _arrays, _encoding, _tool_values
+from snakepit._values._copying import SCALARS
 from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid
 from snakepit.worker._jobs import _former_results
@@ -32,6 +34,7 @@ _URL_PREFIX: Final = f"{_encoding.URL_PREFIX}typed."
 _UNCOMPRESSED_BYTES_MAX: Final = 16 << 10
 # A description has up to three levels for each level of its value.
 _DESCRIPTION_DEPTH_MAX: Final = 4 * _encoding.DEPTH_MAX
+_scan: Final = json.JSONDecoder().raw_decode
 
 
 class Part(NamedTuple):
@@ -52,15 +55,15 @@ class StepResults:
         self.final_errors = self._returns.final_errors
 
     @functools.cached_property
-    def _takes_text(self) -> bool:
-        """Whether text needs no check or conversion in any job. It is the most common result."""
-        return self._returns.parsed.hint in (str, Any)
+    def _scalar_urls(self) -> dict[type, str]:
+        """The scalar types that need no check or conversion in any job. They are the most common results."""
+        hint = self._returns.parsed.hint
+        return {kind: url for kind, url in _encoding.SCALAR_URLS.items() if hint in (kind, Any)}
 
-    def encode(self, value: Any) -> tuple[StepResult, Any]:
-        """What to store, and what the caller gets."""
-        if type(value) is str and self._takes_text and value.isascii():
-            url, text = _encoding.encode_text(value)
-            return StepResult(value=WireAny(type_url=url, value=text)), value
+    def encode(self, value: Any, *, delivers: bool = True) -> tuple[StepResult, Any]:
+        """What to store, and what the caller gets. Without `delivers`, the caller uses `read` instead."""
+        if (url := self._scalar_urls.get(type(value))) and (text := _encoding.scalar_json(value)):
+            return StepResult(value=WireAny(type_url=url, value=text.encode())), value
         if not has_safe_defaults():
             return _former_results.encode(self._returns, value, converts=self._converts)
         with self.final_errors:
@@ -69,9 +72,7 @@ class StepResults:
                 encoded, payload = _tool_values.encode(value)
                 stored = StepResult(value=encoded, binary_value=payload or b"")
                 # The function may go on changing its own list, map or array.
-                return stored, value if value is None or isinstance(
-                    value, int | float | str | bytes
-                ) else _decode(stored)
+                return stored, _decode(stored) if delivers and type(value) not in SCALARS else value
             part, delivered = self._take(value)
             if fits and self._returns.is_readable:
                 # As in `read`, the annotation can create a class that the description can't.
@@ -99,9 +100,15 @@ class StepResults:
 
     def read(self, result: StepResult) -> Any:
         """The value of a stored result."""
-        if self._takes_text and (plain := _encoding.decode_text(result.value)) is not None:
-            return plain
         url = result.value.type_url
+        if url in self._scalar_urls.values():
+            try:
+                value, end = _scan(scalar := result.value.value.decode())
+                if end == len(scalar) and self._scalar_urls.get(type(value)) == url:
+                    return value
+            except ValueError:
+                # The general way explains it.
+                pass
         if not url.startswith(_URL_PREFIX) and (not has_safe_defaults() or url in _former_results.URLS):
             return _former_results.read(self._returns, result)
         with self.final_errors:

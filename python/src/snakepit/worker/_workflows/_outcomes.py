@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._values import _tool_values
+from snakepit._values._encoding import json_writer
 from snakepit._values._known_secrets import HIDDEN, hide_certain, hide_distinctive
 from snakepit._values._scrubbing import scrub
 from snakepit.errors import DataLoss, Exhausted, SnakepitError, Unavailable
@@ -19,7 +20,11 @@ from snakepit.worker._workflows._model import Operation, Outcome, Recorded, Retr
 # The log shows this much of a value that it doesn't need for a replay.
 PREVIEW_BYTES_MAX: Final = 4 << 10
 _TRACEBACK_CHARS_MAX: Final = 8 << 10
-_CANONICAL: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+
+# The text of JSON arguments in a key.
+canonical: Final = json_writer(sort_keys=True, ensure_ascii=False)
+# ASCII text, with the keys in their own order.
+compact_json: Final = json_writer()
 
 
 class Plan(NamedTuple):
@@ -28,11 +33,6 @@ class Plan(NamedTuple):
     operation: Operation
     read: Callable[[Recorded], Any]
     on_timeout: Callable[[], Any] = lambda: None
-
-
-def canonical(arguments: object) -> str:
-    """The text of JSON arguments in a key."""
-    return _CANONICAL.encode(arguments)
 
 
 def encode(value: object, name: str = "value") -> pb.StepResult:

@@ -26,9 +26,10 @@ def preview(arguments: dict[str, Any]) -> Preview:
     """Redact and shorten each value."""
     # Redacting all of a long conversation would be slow.
     excerpt = _shorten(arguments, PREVIEW_BYTES_MAX, _MARGIN_BYTES)
-    clean = redact_value(excerpt)
+    text = canonical(excerpt)
+    clean = redact_value(excerpt) if may_redact(text) else excerpt
     if excerpt is arguments and clean == excerpt:
-        return Preview(canonical(excerpt).encode(), set())
+        return Preview(text.encode(), set())
     shown = clean if excerpt is arguments else _shorten(clean, PREVIEW_BYTES_MAX, 0)
     return Preview(canonical(shown).encode(), {name for name in excerpt if clean.get(name) != excerpt[name]})
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from snakepit._running import warn_once
 from snakepit._tools import _django
-from snakepit.worker._jobs._step_values import SCALARS
+from snakepit._values._copying import SCALARS
 from snakepit.worker._jobs._steps import Step
 from snakepit.worker._workflows._arguments import Arguments
 from snakepit.worker._workflows._model import Abort, Recorded, StepCall, StepCode, Unstorable, Verdict
@@ -19,8 +19,9 @@ def step_call(
 ) -> StepCall:
     """The operation, without its retry options."""
     name = step.short_name
+    arguments = Arguments(step.values, positional, named, step.ignored)
     # Other tasks can change the originals before or while the step runs.
-    arguments = Arguments(step.values, positional, named, step.ignored).copy()
+    arguments.detach()
     given = arguments
     # The workflow's thread waits for such a step, so it can lend its connections.
     is_threaded_for_timeout = step.timeout_s is not None and not step.is_async and not is_threaded
@@ -68,7 +69,7 @@ def _store(step: Step, value: object) -> Recorded:
     ):
         raise Unstorable(f"it returned a {type(value).__name__}; hint: read or await that inside the step")
     try:
-        return Recorded(step.values.results.encode(value)[0])
+        return Recorded(step.values.results.encode(value, delivers=False)[0])
     except Exception:
         try:
             step.values.results.encode_item(value)

@@ -100,7 +100,8 @@ fn row(
     mut effect: String,
     default: &toml::Value,
 ) -> String {
-    let choices = choices(type_name);
+    // `AffinitySetting` wraps the enum `Affinity`.
+    let choices = choices(type_name.trim_end_matches("Setting"));
     let range = take_labelled(&mut effect, " Range: ").or_else(|| match type_name {
         "bool" => Some("true or false".into()),
         "PathBuf" => Some("a path".into()),

@@ -157,7 +157,7 @@ impl PoolView for LocalPool<'_> {
     }
 
     fn affinity(&self) -> Option<Affinity> {
-        Some(self.state.settings.affinity)
+        Some(self.state.settings.affinity.into())
     }
 
     fn specs(&self) -> Box<dyn Iterator<Item = &ToolSpec> + '_> {

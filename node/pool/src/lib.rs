@@ -81,7 +81,9 @@ pub use pool::standby::{Standby, StartFailure, Supply};
 pub use pools::Pools;
 pub use reads::Reads;
 pub use selection::WaitPermit;
-pub use settings::{Affinity, Concurrency, Journal, PoolSettings, STOP_GRACE_DEFAULT, Start};
+pub use settings::{
+    Affinity, AffinitySetting, Concurrency, Journal, PoolSettings, STOP_GRACE_DEFAULT, Start,
+};
 pub use settings_struct::out_of_range;
 #[cfg(feature = "model")]
 pub use state::model::node as model;

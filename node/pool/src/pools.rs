@@ -261,6 +261,12 @@ impl Pools {
         self.find(pool)?.state().quick_wait(tool, Instant::now())
     }
 
+    /// Whether a tool's calls may ignore their preferred workers in a pool, because that would gain them nothing.
+    pub fn needs_no_affinity(&self, pool: &str, tool: &str) -> bool {
+        self.find(pool)
+            .is_some_and(|pool| pool.state().needs_no_affinity(tool))
+    }
+
     /// Take back the links of a chain that wait at a worker. They fail with [`CallError::NoneFree`].
     pub fn recall_links(&self, chain: u64) {
         for pool in self.all().iter() {

@@ -110,6 +110,33 @@ impl Affinity {
     }
 }
 
+/// The value of `affinity`, which remembers whether it was set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Affinity", into = "Affinity")]
+pub struct AffinitySetting(Option<Affinity>);
+
+impl AffinitySetting {
+    pub(crate) fn is_set(self) -> bool {
+        self.0.is_some()
+    }
+
+    pub(crate) fn is_strict(self) -> bool {
+        self.0.is_some_and(Affinity::is_strict)
+    }
+}
+
+impl From<Affinity> for AffinitySetting {
+    fn from(affinity: Affinity) -> Self {
+        Self(Some(affinity))
+    }
+}
+
+impl From<AffinitySetting> for Affinity {
+    fn from(setting: AffinitySetting) -> Self {
+        setting.0.unwrap_or_default()
+    }
+}
+
 snakepit_machine::text_enum! {
     /// What the log records about calls.
     #[derive(Default, Serialize, Deserialize)]
@@ -260,7 +287,7 @@ pool_settings! {
         /// strings.
         placement: BTreeMap<String, String> = BTreeMap::new();
         /// Which worker runs a session's calls. See docs/operations/pools.md#session-affinity.
-        affinity: Affinity = Affinity::default();
+        affinity: AffinitySetting = AffinitySetting::default();
         /// What the event log records about each call. See docs/operations/pools.md#call-recording.
         journal: Journal = Journal::default();
         /// Has no effect, because every deploy protects open jobs. Stored releases and pools contain it. See

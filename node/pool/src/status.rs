@@ -44,7 +44,7 @@ impl Pools {
 
     /// A pool's affinity. None if the pool does not run here.
     pub fn affinity(&self, pool: &str) -> Option<Affinity> {
-        Some(self.find(pool)?.settings().affinity)
+        Some(self.find(pool)?.settings().affinity.into())
     }
 
     /// How many workers of a pool are ready, and how many more are expected.
@@ -211,7 +211,7 @@ impl Pools {
                 free: count(state.free(now)),
                 queued: count(state.queued()),
                 running: count(state.running()),
-                affinity: state.settings.affinity.name().to_owned(),
+                affinity: Affinity::from(state.settings.affinity).name().to_owned(),
                 workers: state.ready().map(worker).collect(),
                 offer: pool.kind.is_external(),
                 fleet: pool.kind == PoolKind::Fleet,

@@ -150,6 +150,16 @@ impl State {
         Some(Duration::from_micros((fewest as f32 * average_us) as u64))
     }
 
+    /// Whether the user has left the affinity to the pool, and an atomic tool is quick even in a worker that doesn't know
+    /// the session.
+    pub(crate) fn needs_no_affinity(&self, tool: &str) -> bool {
+        let is_quick = |tool: &super::Tool| {
+            let first_us = tool.first_call_us;
+            tool.spec.atomic && first_us.is_some_and(|us| us.max(tool.average_us) < QUICK_CALL_US)
+        };
+        !self.settings.affinity.is_set() && self.tools.get(tool).is_some_and(is_quick)
+    }
+
     /// The index of the best worker: the preferred one if it is free, else the free one with the fewest calls, else, for quick
     /// tools, the busy one with the fewest calls. Each time, last resorts come last.
     pub(super) fn choose_worker(

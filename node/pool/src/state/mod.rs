@@ -10,6 +10,7 @@
 //! | `admission` | Accepts or rejects a call, and ends it on a timeout or a cancellation |
 //! | `standing` | Whether a worker may take some work, and otherwise why not |
 //! | `dispatch` | The queue, the choice of a worker, prefetch, and recalls |
+//! | `first_calls` | Finds the atomic tools that gain nothing from affinity |
 //! | `overload` | Starts the newest call first while callers give up in the queue |
 //! | `jobs` | Reservations for jobs, and how many jobs the pool can take |
 //! | `backlogs` | The load of a large pool, and the lag of its workers |
@@ -26,6 +27,7 @@ mod backlogs;
 pub(crate) mod circuit;
 mod dispatch;
 mod external;
+mod first_calls;
 mod jobs;
 #[cfg(any(test, feature = "model"))]
 pub(crate) mod model;
@@ -88,8 +90,10 @@ pub(crate) const STALL: Duration = Duration::from_millis(20);
 
 struct Tool {
     spec: ToolSpec,
-    /// The pool's only estimate of the run time.
+    /// The pool's estimate of the run time.
     average_us: f32,
+    /// The same for the first call of a session in a worker. Only atomic tools have one.
+    first_call_us: Option<f32>,
     /// How many of its calls and jobs have succeeded here.
     successes: u64,
     /// Its most consecutive exceptions in a worker that then succeeded again.

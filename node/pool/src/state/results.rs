@@ -67,6 +67,10 @@ impl State {
         } else if let (Some(_), Some(reads)) = (&call.values, &call.reads) {
             reads.confirm(call.session_id(), &result.used);
         }
+        let is_atomic = worker.tools.spec(call.tool()).is_some_and(|it| it.atomic);
+        let is_first_call = is_atomic
+            && !result.not_begun
+            && worker.seen_sessions.insert(call.tool(), call.session_id());
         if running.cancelled {
             return self.end_cancelled(running.ticket);
         }
@@ -88,6 +92,9 @@ impl State {
         if let Some(tool) = self.tools.get_mut(tool) {
             let duration_us = result.execution_time_us as f32;
             tool.average_us += (duration_us - tool.average_us) * NEWEST_WEIGHT;
+            if is_first_call {
+                tool.record_first_call(duration_us);
+            }
             if ticket.is_job() {
                 tool.record_job(now);
             }

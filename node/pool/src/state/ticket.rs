@@ -113,7 +113,7 @@ impl Ticket {
             group_max: call.job.as_ref().and_then(|job| job.terms.group_max),
             call: Box::new(call),
             admitted: now,
-            affinity: settings.affinity,
+            affinity: settings.affinity.into(),
             begun: false,
             secret: rand::random(),
             reply,

@@ -14,6 +14,7 @@ use crate::call::DueValues;
 use crate::connection::{Connection, WorkerKey};
 use crate::kind::PoolKind;
 use crate::reasons::{KillReason, RetireReason};
+use crate::state::first_calls::SeenSessions;
 use crate::state::pulse::Pulse;
 use crate::state::streak::Streak;
 use crate::state::tool_set::ToolSet;
@@ -156,6 +157,7 @@ pub(crate) struct Worker {
     pub(super) outdated_tools: BTreeSet<String>,
     /// The tools whose last call here has raised.
     pub(super) streaks: BTreeMap<String, Streak>,
+    pub(super) seen_sessions: SeenSessions,
     /// The tools whose event loop was blocked at its last heartbeat.
     pub(crate) blocked_tools: BTreeSet<String>,
     /// Number of its calls that are attempts of jobs or reservations.
@@ -244,6 +246,7 @@ impl Worker {
             thread: Lane::new(1, now),
             outdated_tools: BTreeSet::new(),
             streaks: BTreeMap::new(),
+            seen_sessions: SeenSessions::default(),
             blocked_tools: BTreeSet::new(),
             jobs: 0,
             reserved: 0,

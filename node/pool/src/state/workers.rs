@@ -106,6 +106,7 @@ impl State {
             let tool = Tool {
                 spec: spec.clone(),
                 average_us: previous.map_or(AVERAGE_US_DEFAULT, |tool| tool.average_us),
+                first_call_us: previous.and_then(|tool| tool.first_call_us),
                 successes: previous.map_or(0, |tool| tool.successes),
                 longest_streak: 0,
                 prefetches_jobs: previous.is_some_and(|tool| tool.prefetches_jobs),

@@ -51,6 +51,11 @@ impl WorkerDirectory for Node {
         self.read(|pool| pool.quick_wait(tool))
     }
 
+    /// No tool here is atomic.
+    fn needs_no_affinity(&self, _: &str, _: &str) -> bool {
+        false
+    }
+
     /// There are only two other nodes.
     fn sample<'a>(&self, loads: &[&'a Load]) -> impl Iterator<Item = &'a Load> {
         loads.iter().copied()

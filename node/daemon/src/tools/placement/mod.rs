@@ -5,7 +5,8 @@
 //! 2. With session affinity, all calls of a session go to one worker. Every node computes the same worker.
 //! 3. Otherwise, the call stays local while this node has a free slot. If it has none, the call goes to the less loaded
 //!    of two random nodes, provided that node is less loaded than this one.
-//! 4. A quick call stays local anyway if its wait would be shorter than a network round trip, unless rule 2 applies.
+//! 4. A quick call stays local anyway if its wait would be shorter than a network round trip. That overrides rule 2
+//!    only if `affinity` isn't set, the tool is atomic, and the first calls of sessions were quick too.
 //! 5. A call with a session avoids unready nodes, unless no other can run it or strict affinity has bound it there.
 //!
 //! Load reports from other nodes are a fraction of a second old. So a busy node may bounce a call back while a third
@@ -78,6 +79,10 @@ impl WorkerDirectory for Catalog {
     fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration> {
         self.pools.quick_wait(pool, tool)
     }
+
+    fn needs_no_affinity(&self, pool: &str, tool: &str) -> bool {
+        self.pools.needs_no_affinity(pool, tool)
+    }
 }
 
 #[cfg(test)]
@@ -97,6 +102,7 @@ mod tests {
         workers: Vec<(u64, String, Busy)>,
         starting_elsewhere: Option<u64>,
         quick_wait: Option<Duration>,
+        needs_no_affinity: bool,
     }
 
     impl WorkerDirectory for KnownWorkers {
@@ -123,6 +129,9 @@ mod tests {
         }
         fn quick_wait(&self, _: &str, _: &str) -> Option<Duration> {
             self.quick_wait
+        }
+        fn needs_no_affinity(&self, _: &str, _: &str) -> bool {
+            self.needs_no_affinity
         }
     }
 
@@ -193,6 +202,22 @@ mod tests {
         assert_eq!(node("", None, Busy::No), Some(2));
         assert_eq!(node("s", Some(ROUND_TRIP), Busy::No), Some(2));
         assert_eq!(node("s", Some(ROUND_TRIP), Busy::Yes), None);
+    }
+
+    #[test]
+    fn a_tool_that_needs_no_affinity_stays_local_unless_it_would_wait() {
+        let node = |quick_wait| {
+            let known = KnownWorkers {
+                loads: vec![load(1, 1, 0), load(2, 1, 0)],
+                workers: vec![(2, "w".into(), Busy::No)],
+                quick_wait: Some(quick_wait),
+                needs_no_affinity: true,
+                ..KnownWorkers::default()
+            };
+            target(&known, &call("s", ""), &History::default()).node
+        };
+        assert_eq!(node(Duration::ZERO), None);
+        assert_eq!(node(2 * ROUND_TRIP), Some(2));
     }
 
     #[test]

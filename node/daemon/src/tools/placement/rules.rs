@@ -80,6 +80,8 @@ pub(crate) trait WorkerDirectory {
     fn other_node_with(&self, pool: &str) -> Option<u64>;
     /// How long a call would wait in a pool on this node, if its tool is quick.
     fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration>;
+    /// Whether a pool on this node has found that a tool gains nothing from a session's preferred worker.
+    fn needs_no_affinity(&self, pool: &str, tool: &str) -> bool;
     /// Two of the loads, chosen at random.
     fn sample<'a>(&self, loads: &[&'a Load]) -> impl Iterator<Item = &'a Load> {
         loads.sample(&mut rand::rng(), 2).copied()
@@ -148,14 +150,17 @@ fn remove_unready(directory: &impl WorkerDirectory, loads: &mut Vec<Load>) {
     loads.retain(|load| is_ready(load) || !served_pools.contains(&load.pool));
 }
 
-/// Replaces a remote target with the same pool on this node, if that is faster. Never overrides a preferred worker.
+/// Replaces a remote target with the same pool on this node, if that is faster. Overrides a preferred worker only if the
+/// tool doesn't need it.
 fn prefer_local_if_quick(
     directory: &impl WorkerDirectory,
     call: &ToolCall,
     target: Target,
     loads: &[Load],
 ) -> Target {
-    if target.node.is_none() || !target.worker.is_empty() || call.request.stream {
+    let needs_worker =
+        || !target.worker.is_empty() && !directory.needs_no_affinity(&target.pool, call.tool());
+    if target.node.is_none() || call.request.stream || needs_worker() {
         return target;
     }
     let runs_locally = |load: &Load| {

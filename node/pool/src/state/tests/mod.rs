@@ -3,6 +3,7 @@
 mod chains;
 mod circuits;
 mod ends;
+mod first_calls;
 mod jobs;
 mod outliers;
 mod settings;

@@ -1,6 +1,7 @@
 //! Tools, their calls, and the pools of workers that run them.
 
 mod affinity;
+mod appends;
 mod atomic;
 mod broken_pools;
 mod examples;

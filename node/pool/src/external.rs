@@ -13,6 +13,7 @@ use snakepit_proto::worker::{FromWorker, Hello};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status, Streaming};
 
+use crate::appends::AppendService;
 use crate::connection::Connection;
 use crate::error::shorten;
 use crate::fleet::different_settings;
@@ -82,7 +83,12 @@ impl Pools {
     }
 
     /// Add an external worker to its pool, and return the messages for it. `user` is the verified sender, if there is one.
-    pub fn admit(&self, applicant: Applicant, user: Option<&str>) -> Result<Outgoing, Status> {
+    pub fn admit(
+        &self,
+        applicant: Applicant,
+        user: Option<&str>,
+        appends: Arc<dyn AppendService>,
+    ) -> Result<Outgoing, Status> {
         let kind = applicant.kind();
         let Applicant {
             principal,
@@ -136,7 +142,7 @@ impl Pools {
         }
         let pools = self.clone();
         tokio::spawn(async move {
-            read_messages(incoming, pool, connection).await;
+            read_messages(incoming, pool, connection, Some(appends)).await;
             pools.remove_unused_offers();
         });
         Ok(outgoing)

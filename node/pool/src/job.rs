@@ -3,11 +3,14 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use snakepit_proto::bridge::Durable;
+use snakepit_proto::session::LoadJournalResponse;
 use snakepit_proto::worker;
 use tokio::sync::SetOnce;
+use tokio_util::task::TaskTracker;
 
 use crate::kind::PoolKind;
 
@@ -108,6 +111,10 @@ pub struct JobAttempt {
     items: OnceLock<Box<dyn ItemSink>>,
     timeout_report: SetOnce<Box<worker::Result>>,
     last_output: OnceLock<[String; 2]>,
+    /// The first page of a workflow's journal, and when it was read.
+    journal: OnceLock<(LoadJournalResponse, Instant)>,
+    /// Its appends that are not decided yet.
+    pub(crate) appends: TaskTracker,
 }
 
 impl JobAttempt {
@@ -126,12 +133,29 @@ impl JobAttempt {
             items: OnceLock::new(),
             timeout_report: SetOnce::new(),
             last_output: OnceLock::new(),
+            journal: OnceLock::new(),
+            appends: TaskTracker::new(),
         }
     }
 
     /// The job's id, `NAME@SESSION`.
     pub fn id(&self) -> &str {
         &self.description.id
+    }
+
+    /// Send a workflow's journal with its call. The page must be small, because it isn't counted in the call's size.
+    pub fn send_journal(&self, page: LoadJournalResponse) {
+        let _ = self.journal.set((page, Instant::now()));
+    }
+
+    /// The page for `JobAttempt.journal`. The worker sets its clock by it, so its time includes the wait for a slot.
+    pub(crate) fn encoded_journal(&self, now: Instant) -> Bytes {
+        let Some((page, read_at)) = self.journal.get() else {
+            return Bytes::new();
+        };
+        let mut page = page.clone();
+        page.now_ms += now.saturating_duration_since(*read_at).as_millis() as u64;
+        page.encode_to_vec().into()
     }
 
     /// The stack and the output of its tool at the deadline, if the worker reports them soon.
@@ -212,6 +236,7 @@ impl JobAttempt {
             };
             progress = shown;
         }
+        progress.earlier_values = Vec::new();
         if progress.encoded_len() <= PROGRESS_BYTES_MAX {
             // Otherwise, these bytes would keep the whole message of the worker in memory.
             progress.binary_value = progress.binary_value.to_vec().into();

@@ -7,6 +7,7 @@
 //! | `pool::shared` | what all pools of a node use |
 //! | `call`, `reads`, `error` | input, result and errors of a call |
 //! | `job`, `job_rooms` | calls that are attempts of jobs, and their reservations |
+//! | `appends` | how the appends to workflows' journals reach the node |
 //! | `pool`, `admission`, `state` | calls and workers of one pool; `state` has no IO or clocks |
 //! | `child`, `supervisor`, `throttle`, `problem`, `reasons` | keep the configured number of workers running |
 //! | `pool::standby`, `staging` | workers that start before their settings take effect |
@@ -29,6 +30,7 @@
 //! Lock order: first the status of a `Child`, then the state of a `Pool`. No lock is held across an `await`.
 
 mod admission;
+mod appends;
 mod call;
 mod catalog;
 mod check_worker;
@@ -64,6 +66,7 @@ mod stream;
 mod supervisor;
 mod throttle;
 
+pub use appends::{AppendRefusal, AppendService, AppendSink};
 pub use call::{
     Assigned, Assignment, CallContext, CallOutcome, CallResult, ChainLink, Elsewhere, Load,
     Obstacle, PoolReadiness, ToolCall, ValueSource,

@@ -16,6 +16,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::appends::AppendService;
 use crate::call::{CallContext, CallOutcome, ToolCall};
 use crate::chunks::CallStream;
 use crate::error::CallError;
@@ -218,6 +219,7 @@ impl Pools {
     pub async fn call(&self, call: ToolCall) -> Result<CallOutcome, CallError> {
         let pool = &self.pool_for(&call).await?;
         let (reply, mut answer) = oneshot::channel();
+        let job = call.job.clone();
         let admitted = pool.admit(call, ResultSender::Once(reply), None)?;
         let mut cancel_on_drop = CancelOnDrop {
             pool,
@@ -230,6 +232,11 @@ impl Pools {
             () = pool.enforce_timeouts(&admitted) => answer.await,
         };
         cancel_on_drop.armed = false;
+        // The end of an attempt fences its appends, so it must not overtake them.
+        if let Some(job) = job {
+            job.appends.close();
+            job.appends.wait().await;
+        }
         // The pool answers every call. If it was dropped, the node stops.
         result.unwrap_or(Err(CallError::Draining))
     }
@@ -284,6 +291,11 @@ impl Pools {
     pub fn cancelled_call_of_token(&self, token: &str) -> Option<CallContext> {
         let (key, secret) = split_token(token)?;
         self.find_in_any(|pool| pool.state().cancelled_context(key, secret))
+    }
+
+    /// Set the service for the appends of this node's own workers, before any job runs. Only the first service counts.
+    pub fn serve_appends_with(&self, service: Arc<dyn AppendService>) {
+        let _ = self.inner.shared.append_service.set(service);
     }
 
     /// The service for workers of this node, for the server on their socket.

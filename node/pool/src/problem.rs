@@ -58,7 +58,7 @@ impl Problem {
         let hint = match reason {
             KillReason::Asked | KillReason::Slow => return None,
             KillReason::Silent => return Some(Self::new(reason.as_str(), log, false)),
-            KillReason::TooManyChunks => "it sent chunks beyond its credits, so check its package",
+            KillReason::BeyondLimits => "it sent too many chunks or appends, so check its package",
             KillReason::Stuck => "raise cancel_grace_ms, or make the tool async",
         };
         let reason = format!("{}; hint: {hint}", reason.as_str());

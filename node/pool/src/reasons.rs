@@ -10,8 +10,8 @@ use rustix::process::WaitIdStatus;
 pub(crate) enum KillReason {
     /// An operator asked for it.
     Asked,
-    /// The worker sent chunks beyond its credits.
-    TooManyChunks,
+    /// The worker sent chunks beyond its credits, or too many appends.
+    BeyondLimits,
     /// The worker sent no heartbeat for too long.
     Silent,
     /// Cancelled calls do not end, and no other call is left.
@@ -24,7 +24,7 @@ impl KillReason {
     /// What the callers of lost calls read. `wording::is_kill_by_node` must recognise it.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
-            Self::Asked | Self::TooManyChunks => "killed by its node",
+            Self::Asked | Self::BeyondLimits => "killed by its node",
             Self::Silent => {
                 "killed by its node, because it sent no heartbeat (heartbeat_misses_max)"
             }

@@ -58,7 +58,7 @@ use self::revocation::until_revoked;
 pub(crate) use self::token::is_malformed_token;
 use self::token::{ClaimedUser, take_token};
 use self::users::TokenHash;
-pub(crate) use self::users::Users;
+pub(crate) use self::users::{StreamToken, Users};
 pub(crate) use self::web::{WebCaller, WebGate};
 use crate::failure::{ErrorKind, status_with_metadata, unavailable, with_reason};
 use crate::gate::principal::check_principal;
@@ -392,6 +392,7 @@ where
     }
     if permission == Permission::OfferTools {
         set_verified_principal(request.headers_mut(), &user);
+        request.extensions_mut().insert(StreamToken(users, token));
     }
     let user = match is_tool && !RequestOptions::wants_all_sessions(request.headers()) {
         true => Arc::new(user.for_tools()),

@@ -48,6 +48,19 @@ impl TokenHash {
     }
 }
 
+/// The token of an external worker's stream. The gate doesn't see the requests that this stream carries, so each of them must
+/// check the token again.
+#[derive(Clone, Debug)]
+pub(crate) struct StreamToken(pub(super) Arc<Users>, pub(super) TokenHash);
+
+impl StreamToken {
+    /// Returns the user for a tool's request. Fails if the token is no longer valid.
+    pub(crate) async fn user_for_tools(&self) -> Result<Arc<VerifiedUser>, Status> {
+        let user = self.0.find(self.1, Permission::Public).await?;
+        Ok(Arc::new(user.for_tools()))
+    }
+}
+
 /// This node's cache of the cluster's users.
 #[derive(Debug)]
 pub(crate) struct Users {

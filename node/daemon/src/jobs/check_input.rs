@@ -13,7 +13,7 @@ use snakepit_proto::session::{LoadJournalResponse, PutStepRequest, Submit};
 use snakepit_proto::worker::{Call, JobAttempt, OpenJob};
 
 use super::foreign_values::split_step;
-use super::{Jobs, Parameters};
+use super::{Jobs, Parameters, has_earlier_arguments};
 use crate::failure::{Failure, invalid_data};
 use crate::replica::events::event_at;
 use crate::replica::sealing::{decrypt_bytes, step_aad};
@@ -85,8 +85,8 @@ impl Jobs {
             cluster_version: self.replica.machine_version(),
             now_ms: journal.now_ms,
             has_journal,
-            safe_defaults: self.has_safe_defaults(&row).await?,
-            earlier_arguments: self.has_earlier_arguments(&row).await?,
+            safe_defaults: self.has_safe_defaults(&row, &submitted)?,
+            earlier_arguments: has_earlier_arguments(&row, &submitted),
             ..JobAttempt::default()
         };
         let call = Call {

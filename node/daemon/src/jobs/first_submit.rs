@@ -51,6 +51,11 @@ pub(crate) fn needs_current_worker(
     Ok(may_have_run && first_submit_given(rows, job, &submit)?.is_some())
 }
 
+/// Whether this is a cron job that was submitted before version 18, so that its arguments keep their earlier checks.
+pub(crate) fn has_earlier_arguments(job: &JobRow, submit: &JobSubmitted) -> bool {
+    !job.cron.is_empty() && !submit.metadata.contains_key(CHECKED_CRON)
+}
+
 /// The metadata that keeps the rules of an ended job in its retry.
 pub(super) fn retry_marks(
     state: &StateStore,
@@ -72,21 +77,12 @@ pub(super) fn retry_marks(
 
 impl Jobs {
     /// Whether a job, or the current run of a cron job, began under version 18 or later.
-    pub(crate) async fn has_safe_defaults(&self, job: &JobRow) -> Result<bool, Failure> {
-        Ok(self.first_submit(job).await?.is_some())
-    }
-
-    /// Whether this is a cron job that was submitted before version 18, so that its arguments keep their earlier checks.
-    pub(crate) async fn has_earlier_arguments(&self, job: &JobRow) -> Result<bool, Failure> {
-        if job.cron.is_empty() {
-            return Ok(false);
-        }
-        let position = job.submitted;
-        let read = move |state: &StateStore, _: &StateView<'_>| -> Result<bool, Failure> {
-            let submit = submit_event_at(state, position)?;
-            Ok(!submit.metadata.contains_key(CHECKED_CRON))
-        };
-        self.replica.read_view(read).await
+    pub(crate) fn has_safe_defaults(
+        &self,
+        job: &JobRow,
+        submit: &JobSubmitted,
+    ) -> Result<bool, Failure> {
+        Ok(first_submit_given(&self.replica.state.rows(), job, submit)?.is_some())
     }
 
     /// See [`first_submit`].

@@ -60,7 +60,7 @@ impl Jobs {
         let call_id = &context.origin.call_id;
         let job = self.replica.state.rows().job_of_call(call_id)?;
         match job {
-            Some(job) => Ok(!self.has_safe_defaults(&job).await?),
+            Some(job) => Ok(self.first_submit(&job).await?.is_none()),
             None => Ok(false),
         }
     }

@@ -67,7 +67,8 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::arguments::Parameters;
 pub(crate) use self::check_input::CheckInput;
 pub(crate) use self::first_submit::{
-    EARLIER_TAG, first_submit, has_run_on_earlier_worker, needs_current_worker,
+    EARLIER_TAG, first_submit, has_earlier_arguments, has_run_on_earlier_worker,
+    needs_current_worker,
 };
 pub(crate) use self::follow::FollowedJob;
 pub(crate) use self::past::{job_events, row_after_event};
@@ -78,6 +79,7 @@ pub(crate) use self::submit::{
     check_arguments_size,
 };
 pub(crate) use self::wait::job_to_response;
+pub(crate) use self::workflows::append_needs_id;
 use crate::messages::outcome::LoggedOutcome;
 use crate::replica::Replica;
 

@@ -38,19 +38,22 @@ impl Replica {
         self.propose_commit_with(context, commit, with_jobs).await
     }
 
-    /// Like [`Self::commit_jobs`], together with entries of a workflow's journal.
+    /// Like [`Self::commit_jobs`], together with entries of a workflow's journal. Without a request id, there must be no
+    /// changes, and the command isn't repeated after an unknown outcome.
     pub(crate) async fn commit_entries(
         &self,
         context: &RequestContext,
         mut body: AppendJournal,
     ) -> Result<(u64, Answer), Failure> {
+        if context.origin.request_id.is_empty() {
+            return self.propose(context, Body::AppendJournal(body)).await;
+        }
         let commit = std::mem::take(&mut body.changes.commit);
         let with_entries = |commit| {
             body.changes.commit = commit;
             Body::AppendJournal(body)
         };
-        self.propose_commit_with(context, commit, with_entries)
-            .await
+        Box::pin(self.propose_commit_with(context, commit, with_entries)).await
     }
 
     /// Wraps a commit with `command`, proposes it, and adds detail to any rejection.

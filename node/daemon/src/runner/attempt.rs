@@ -9,10 +9,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use snakepit_machine::stored::JobSubmitted;
 use snakepit_machine::wording::{with_suspect_group, without_hint};
 use snakepit_machine::{Event, JobRow, JobRows as _, OPEN_EPOCH, Payload, Rejection, RowsExt as _};
 use snakepit_pool::{CallError, JobAttempt, PoolKind, Reservation, ToolCall};
-use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
+use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::values::any_from_json;
 use snakepit_proto::worker;
 use snakepit_raft::{Attempt, Stop};
@@ -25,7 +26,7 @@ use super::retry::{QUICK_REQUEUES_MAX, lost_attempt};
 use super::{JobExecutor, is_workflow};
 use crate::failure::{Failure, invalid_data};
 use crate::jobs::keywords::{UNCHECKED_KEY, clash_message, find_clash};
-use crate::jobs::{REPLAY_METADATA_KEY, STREAMED_KEY};
+use crate::jobs::{REPLAY_METADATA_KEY, STREAMED_KEY, has_earlier_arguments};
 use crate::messages::outcome::LoggedOutcome;
 use crate::replica::events::{cached_event_at, event_at};
 use crate::telemetry::correlation::{self, CorrelationId};
@@ -214,15 +215,12 @@ impl JobExecutor {
     /// Python workers check this too. A worker without a workflow engine would repeat the job's first step.
     fn has_lost_its_workflow(&self, attempt: &Attempt, reservation: &Reservation) -> bool {
         let (row, tool) = (&attempt.job.row, reservation.provider());
-        let workflow = self
-            .replica
-            .state
-            .rows()
-            .workflow(&row.session_id, &row.name);
-        matches!(workflow, Ok(Some(_)))
-            // A fleet may have other workers, in which the tool still is a workflow.
-            && tool.kind != PoolKind::Fleet
-            && !is_workflow(tool)
+        // A fleet may have other workers, in which the tool still is a workflow.
+        if is_workflow(tool) || tool.kind == PoolKind::Fleet {
+            return false;
+        }
+        let rows = self.replica.state.rows();
+        matches!(rows.workflow(&row.session_id, &row.name), Ok(Some(_)))
     }
 
     /// Builds the call for an attempt. Also returns whether its variables can be prefetched, and whether its tool is a
@@ -239,9 +237,12 @@ impl JobExecutor {
         {
             record_wait(started.waited_ms);
         }
-        let mut request = self.load_request(row).await?;
-        let safe_defaults = self.transactions.jobs.has_safe_defaults(row).await?;
-        let earlier_arguments = self.transactions.jobs.has_earlier_arguments(row).await?;
+        let (jobs, submit) = (&self.transactions.jobs, self.submit_event(row).await?);
+        let mut request = jobs
+            .job_request(&row.session_id, &row.name, &submit)
+            .await?;
+        let safe_defaults = jobs.has_safe_defaults(row, &submit)?;
+        let earlier_arguments = has_earlier_arguments(row, &submit);
         let mut optional_arguments = std::mem::take(&mut request.parameters_if_declared);
         let tool = reservation.provider();
         let (uses_prefetch, yields) = (
@@ -289,7 +290,18 @@ impl JobExecutor {
                 .filter(|_| attempt.runs == 0),
             session_is_copy: copy.is_some(),
             is_replay: copy.is_some_and(|copy| copy.metadata.contains_key(REPLAY_METADATA_KEY)),
+            ..worker::JobAttempt::default()
         };
+        let job = reservation.attempt(description);
+        // After an earlier run of this attempt, the leader may have entries that this node lacks. If the page can't be
+        // read, the worker learns why when it asks for it.
+        if is_workflow(tool)
+            && !has_journal
+            && attempt.runs == 0
+            && let Ok(page) = jobs.empty_journal(row, attempt.rules.retries).await
+        {
+            job.send_journal(page);
+        }
         let trace = |key| request.metadata.get(key).cloned().unwrap_or_default();
         let call = ToolCall {
             atomic: !request.session_id.is_empty(),
@@ -302,7 +314,7 @@ impl JobExecutor {
             origin: self.replica.id(),
             pool: pool.clone(),
             reads: Some(Arc::default()),
-            job: Some(reservation.attempt(description)),
+            job: Some(job),
             ..ToolCall::default()
         };
         let uses_prefetch = call.atomic && uses_prefetch;
@@ -317,16 +329,12 @@ impl JobExecutor {
         self.replica.read_blocking(read).await
     }
 
-    /// Loads a job's arguments from its submit event.
-    pub(super) async fn load_request(&self, row: &JobRow) -> Result<ExecuteToolRequest, Failure> {
+    async fn submit_event(&self, row: &JobRow) -> Result<JobSubmitted, Failure> {
         let position = row.submitted;
-        let Payload::JobSubmitted(submitted) = self.job_event(position).await?.payload else {
-            return Err(invalid_data(format!("event {position} has submitted no job")).into());
-        };
-        self.transactions
-            .jobs
-            .job_request(&row.session_id, &row.name, &submitted)
-            .await
+        match self.job_event(position).await?.payload {
+            Payload::JobSubmitted(submit) => Ok(submit),
+            _ => Err(invalid_data(format!("event {position} has submitted no job")).into()),
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! call it through [`Node::serve`]. [`Node::new`] connects the layers below.
 
 mod activity;
+mod appends;
 pub(crate) mod audit;
 pub(crate) mod bridge;
 mod calls;
@@ -104,7 +105,7 @@ impl Node {
         let dispatcher = Dispatcher::new(catalog.clone());
         let transactions = Transactions::new(dispatcher.clone(), jobs.clone());
         let job_items = ItemBuffers::new(&replica.settings);
-        Arc::new(Self {
+        let node = Arc::new(Self {
             router: Router::new(transactions.clone(), job_items.clone()),
             cluster_pools: ClusterPools::new(catalog.clone(), jobs.clone()),
             pools,
@@ -128,7 +129,10 @@ impl Node {
             watches,
             activity: activity::Activity::default(),
             last_cancelled_call: Mutex::default(),
-        })
+        });
+        let appends = node.append_service(appends::Sender::default());
+        node.pools.serve_appends_with(appends);
+        node
     }
 
     /// Ends all watches on this node, and all waits for jobs.

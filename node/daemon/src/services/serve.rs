@@ -100,7 +100,7 @@ impl Method {
     }
 
     /// Starts a request's span. Peer requests get none, because nodes poll each other several times a second.
-    fn start_span(&self, headers: &HeaderMap) -> RequestSpan {
+    pub(super) fn start_span(&self, headers: &HeaderMap) -> RequestSpan {
         if self.is_for_peers() {
             return RequestSpan::default();
         }
@@ -178,24 +178,29 @@ impl Scope {
 }
 
 /// The bookkeeping for a request in flight. It is kept out of [`Node::serve`], which is compiled once per handler.
-struct InFlight {
-    method: Method,
-    start: Instant,
-    span: RequestSpan,
-    correlation_id: CorrelationId,
+pub(super) struct InFlight {
+    pub(super) method: Method,
+    pub(super) start: Instant,
+    pub(super) span: RequestSpan,
+    pub(super) correlation_id: CorrelationId,
     /// `None` if the request was not admitted.
-    trail: Option<Arc<Trail>>,
-    is_from_job: bool,
+    pub(super) trail: Option<Arc<Trail>>,
+    pub(super) is_from_job: bool,
 }
 
 impl InFlight {
-    /// Records the request's metrics, ends its span, and adds the correlation id to its response headers.
+    /// Adds the correlation id to the request's response headers, and [ends](Self::end) it.
     fn finish(self, node: &Node, code: Code, metadata: &mut MetadataMap) {
         let correlation_id = self.correlation_id.get();
         if !correlation_id.is_empty() {
             headers::insert_text(metadata, headers::CORRELATION_ID, &correlation_id);
             self.span.set(keys::CORRELATION_ID, || correlation_id);
         }
+        self.end(node, code);
+    }
+
+    /// Records the request's metrics, and ends its span.
+    pub(super) fn end(self, node: &Node, code: Code) {
         node.activity
             .record(self.method, self.start.elapsed(), code);
         self.span.end(code);
@@ -211,7 +216,7 @@ impl InFlight {
         metadata
     }
 
-    async fn fail(self, node: &Node, failure: Failure) -> Status {
+    pub(super) async fn fail(self, node: &Node, failure: Failure) -> Status {
         let failure = match self.method.name {
             "GetJob" | "ListJobs" | "RetryJob" | "CancelJobs" | "StopJob" | "StreamJob"
             | "AnswerJob" | "RerunJob" | "PlanRetry" => {

@@ -8,8 +8,10 @@ use snakepit_proto::worker::FromWorker;
 use snakepit_proto::worker::worker_service_server::WorkerService;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::appends::Sender;
 use super::{Grpc, Node};
 use crate::failure::unavailable;
+use crate::gate::StreamToken;
 use crate::listen::Remote;
 use crate::request::VerifiedUser;
 use crate::telemetry::access::Access;
@@ -30,12 +32,17 @@ impl WorkerService for Grpc {
 }
 
 async fn connect(
-    node: &Node,
+    node: &Arc<Node>,
     request: Request<Streaming<FromWorker>>,
 ) -> Result<Response<Outgoing>, Status> {
     let user = request.extensions().get::<Arc<VerifiedUser>>().cloned();
-    let user = user.as_ref().map(|user| user.name.as_str());
     let peer = Remote::address_in(request.extensions());
+    let sender = Sender {
+        user: user.clone(),
+        token: request.extensions().get::<StreamToken>().cloned(),
+        peer,
+    };
+    let user = user.as_ref().map(|user| user.name.as_str());
     let applicant = Applicant::read(request).await?;
     if applicant.kind() == PoolKind::Fleet {
         check_ready_for_fleets(node).await?;
@@ -43,8 +50,10 @@ async fn connect(
     let record = |status: &Status| {
         Access::at_gate(user.unwrap_or_default(), "Connect", peer).record_error(status);
     };
-    let outgoing = node.pools.admit(applicant, user).inspect_err(record)?;
-    Ok(Response::new(outgoing))
+    let outgoing = node
+        .pools
+        .admit(applicant, user, node.append_service(sender));
+    Ok(Response::new(outgoing.inspect_err(record)?))
 }
 
 /// A fleet's worker has only this stream, and exits if its pool is unknown. So a node that is behind sends it to another one.

@@ -1,11 +1,15 @@
 //! The handlers of the `Jobs` service that concern workflows.
 
-use snakepit_machine::CommitJobs;
+use std::sync::Arc;
+
+use snakepit_machine::{CommitJobs, JobRow};
 use snakepit_proto::session::*;
 
-use super::{Reply, Scope};
+use super::{Node, Reply, Scope};
 use crate::failure::Failure;
+use crate::jobs::append_needs_id;
 use crate::messages::requests;
+use crate::request::RequestContext;
 
 pub(crate) async fn answer_job(
     scope: Scope,
@@ -30,18 +34,48 @@ pub(super) async fn load_journal(
     Ok((0, response))
 }
 
+/// For the workers of 0.10.0. Later ones send their appends on their stream (see `appends`).
 pub(super) async fn append_journal(
-    scope: Scope,
+    mut scope: Scope,
+    request: AppendJournalRequest,
+) -> Reply<AppendJournalResponse> {
+    let request_id = &mut Arc::make_mut(&mut scope.context.origin).request_id;
+    if request_id.is_empty() {
+        *request_id = format!("commit:{}", uuid::Uuid::now_v7());
+    }
+    append(&scope.node, &scope.context, request).await
+}
+
+/// Appends entries to the journal of the calling attempt.
+pub(super) async fn append(
+    node: &Node,
+    context: &RequestContext,
     mut request: AppendJournalRequest,
 ) -> Reply<AppendJournalResponse> {
-    let (jobs, context) = (&scope.node.jobs, &scope.context);
-    let job = jobs.calling_job(context)?;
-    let Some(mut commit) = request.commit.take() else {
-        let index = jobs
-            .append_journal(context, &job, request, CommitJobs::default())
-            .await?;
-        return Ok((index, AppendJournalResponse::default()));
-    };
+    let job = node.jobs.calling_job(context)?;
+    if let Some(commit) = request.commit.take() {
+        // Boxed, so that it doesn't enlarge the future of every step.
+        return Box::pin(append_with_commit(node, context, &job, request, commit)).await;
+    }
+    let changes = CommitJobs::default();
+    let index = node
+        .jobs
+        .append_journal(context, &job, request, changes)
+        .await?;
+    Ok((index, AppendJournalResponse::default()))
+}
+
+async fn append_with_commit(
+    node: &Node,
+    context: &RequestContext,
+    job: &JobRow,
+    request: AppendJournalRequest,
+    mut commit: CommitRequest,
+) -> Reply<AppendJournalResponse> {
+    let jobs = &node.jobs;
+    if context.origin.request_id.is_empty() {
+        return Err(append_needs_id());
+    }
     // Such a job is stored in a shared session, which its worker must not change.
     if job.without_session && !(commit.changes.is_empty() && commit.seen.is_empty()) {
         return Err(Failure::Invalid(
@@ -54,8 +88,7 @@ pub(super) async fn append_journal(
         &job.session_id
     };
     let submits = std::mem::take(&mut commit.submits);
-    let submits = scope
-        .node
+    let submits = node
         .catalog
         .resolve_serial_flags(submits, !job.without_session, &context.origin.worker)
         .await?;
@@ -65,8 +98,8 @@ pub(super) async fn append_journal(
         end: None,
     };
     // This saves asking the leader for the commit index afterwards.
-    let _demand = scope.node.replica.group.applied_index().follow();
-    let index = jobs.append_journal(context, &job, request, changes).await?;
+    let _demand = node.replica.group.applied_index().follow();
+    let index = jobs.append_journal(context, job, request, changes).await?;
     let last = jobs.last_entry(context, index).await;
     let last = last.and_then(|last| jobs.encode_entry(context, &job.session_id, last));
     let last = last.map_err(|failure| failure.mark_partly_done(str::to_owned))?;

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::Pool;
+use crate::appends::AppendService;
 use crate::connection::{Connection, Credentials, WorkerKey};
 use crate::old_packages::OldPackage;
 use crate::process::spawn::Spawner;
@@ -34,6 +35,8 @@ pub(crate) struct Shared {
     pub(crate) stop: Stop,
     /// Notifies when pools or workers join or leave.
     pub(crate) changed: watch::Sender<()>,
+    /// Serves the appends of the node's own workers.
+    pub(crate) append_service: OnceLock<Arc<dyn AppendService>>,
 }
 
 impl Shared {
@@ -47,6 +50,7 @@ impl Shared {
             next_key: AtomicU64::new(FIRST_KEY),
             stop: Stop::default(),
             changed: watch::Sender::default(),
+            append_service: OnceLock::new(),
         }
     }
 

@@ -250,6 +250,7 @@ impl State {
             overdue: false,
             recalled: false,
             chunk_credits: worker.connection.settings.chunk_credits,
+            append_sink: None,
         };
         worker.add(key, held);
     }

@@ -406,7 +406,8 @@ impl State {
         }
     }
 
-    /// Tell the worker of a workflow's attempt about a stop. An attempt that wasn't sent yet finds it in its journal.
+    /// Tell the worker of a workflow's attempt about a stop. An attempt that wasn't sent yet finds it when it loads
+    /// its journal.
     pub(crate) fn stop_workflow(&mut self, key: CallKey) {
         let is_sent = |worker: &Worker| worker.running.get(&key).is_some_and(|held| held.sent);
         if let Some(worker) = self.workers.iter_mut().find(|worker| is_sent(worker)) {

@@ -13,6 +13,7 @@
 //! | `first_calls` | Finds the atomic tools that gain nothing from affinity |
 //! | `overload` | Starts the newest call first while callers give up in the queue |
 //! | `jobs` | Reservations for jobs, and how many jobs the pool can take |
+//! | `appends` | Admits the appends of workflows, and queues their answers |
 //! | `backlogs` | The load of a large pool, and the lag of its workers |
 //! | `slot_waits` | Takes back the slots of workflows that only wait |
 //! | `quarantine` | Finds the job that keeps crashing a shared worker |
@@ -23,6 +24,7 @@
 //! | `workers`, `results` | Workers join and leave, and send messages |
 
 mod admission;
+mod appends;
 mod backlogs;
 pub(crate) mod circuit;
 mod dispatch;
@@ -54,6 +56,7 @@ use snakepit_proto::bridge::ToolSpec;
 use tokio::sync::oneshot;
 
 pub(crate) use self::admission::Timer;
+pub(crate) use self::appends::AppendLoad;
 use self::backlogs::WorkerLag;
 use self::circuit::{Circuit, Circuits};
 use self::jobs::Credit;

@@ -10,6 +10,7 @@ use snakepit_proto::versions::is_before;
 use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{Calls, Cancel, Hello};
 
+use crate::appends::AppendSink;
 use crate::call::DueValues;
 use crate::connection::{Connection, WorkerKey};
 use crate::kind::PoolKind;
@@ -25,6 +26,8 @@ const BATCH_MAX: usize = 64;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// The first revision of the protocol with values and chains.
 const VALUES_SINCE: u32 = 2;
+/// The first revision whose workers use `JobAttempt.journal`.
+const JOURNAL_SINCE: u32 = 6;
 
 pub(super) struct HeldCall {
     pub(super) ticket: Ticket,
@@ -45,6 +48,8 @@ pub(super) struct HeldCall {
     pub(super) may_wait: bool,
     /// Number of chunks that the worker may still send.
     pub(super) chunk_credits: u32,
+    /// None until a workflow sends its first append.
+    pub(super) append_sink: Option<Arc<dyn AppendSink>>,
 }
 
 impl HeldCall {
@@ -503,7 +508,13 @@ impl Worker {
                         reads: call.reads.clone(),
                     });
                 }
-                calls.push(running.ticket.message(key, now));
+                let mut message = running.ticket.message(key, now);
+                if self.hello.revision >= JOURNAL_SINCE
+                    && let Some((description, job)) = message.job.as_mut().zip(running.ticket.job())
+                {
+                    description.journal = job.encoded_journal(now);
+                }
+                calls.push(message);
             }
             self.unsent.pop_front();
         }

@@ -67,7 +67,7 @@ async fn serve_worker(stream: UnixStream, shared: Arc<Shared>) {
         Ok((pool, connection)) => {
             let messages = Outgoing::new(pool.clone(), connection.clone());
             tokio::spawn(write_messages(messages, outgoing));
-            read_messages(incoming, pool, connection).await;
+            read_messages(incoming, pool, connection, None).await;
         }
         Err(status) => {
             let refusal = to_worker::Message::Refusal(Refusal {
@@ -130,7 +130,7 @@ impl WorkerService for WorkerEndpoint {
         self.shared.wait_at_gate(&hello).await;
         let (pool, connection) = self.shared.accept(hello).await?;
         let outgoing = Outgoing::new(pool.clone(), connection.clone());
-        tokio::spawn(read_messages(incoming, pool, connection));
+        tokio::spawn(read_messages(incoming, pool, connection, None));
         Ok(Response::new(outgoing))
     }
 }

@@ -8,13 +8,15 @@ use snakepit_proto::worker::from_worker::Message;
 use snakepit_proto::worker::{Draining, FromWorker, Goodbye, Hello};
 use tonic::Status;
 
+use crate::appends::AppendService;
 use crate::connection::Connection;
 use crate::events;
 use crate::pool::Pool;
 use crate::reasons::KillReason;
+use crate::stream::appends::Appends;
 
-/// The version of the worker protocol.
-pub const PROTOCOL: u32 = 1;
+/// The newest version of the worker protocol. The node accepts all earlier ones too.
+pub const PROTOCOL: u32 = 2;
 /// How long a new connection may take to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -31,7 +33,7 @@ pub(crate) async fn read_hello(
             "the first message must be a hello",
         ));
     };
-    if hello.protocol != PROTOCOL {
+    if !(1..=PROTOCOL).contains(&hello.protocol) {
         return Err(Status::failed_precondition(format!(
             "the worker uses protocol version {}, the node {PROTOCOL}; hint: install the package version that matches the node",
             hello.protocol
@@ -41,14 +43,16 @@ pub(crate) async fn read_hello(
 }
 
 /// Process all messages of a worker until its stream ends. One of the node's own workers may reconnect, and keeps its
-/// calls for a while.
+/// calls for a while. An external worker has its own `append_service`, which knows its user.
 pub(crate) async fn read_messages(
     mut incoming: impl Stream<Item = Result<FromWorker, Status>> + Unpin,
     pool: Arc<Pool>,
     connection: Arc<Connection>,
+    append_service: Option<Arc<dyn AppendService>>,
 ) {
     let worker = connection.key;
-    while let Some(Ok(message)) = incoming.next().await {
+    let mut appends = Appends::new(&pool, &connection);
+    while let Some(Ok(message)) = appends.run_until(incoming.next()).await {
         pool.meters.messages_in.increment(1);
         let now = Instant::now();
         match message.message {
@@ -57,7 +61,16 @@ pub(crate) async fn read_messages(
                 if !chunks.is_empty() && !pool.state().handle_chunks(worker, chunks, now) {
                     let pool = &pool.name;
                     tracing::error!(pool, "a worker sent chunks beyond its credits");
-                    connection.kill(KillReason::TooManyChunks);
+                    connection.kill(KillReason::BeyondLimits);
+                    break;
+                }
+                let service = append_service.as_ref().or(pool.shared.append_service.get());
+                if let Some(service) = service.filter(|_| !results.appends.is_empty())
+                    && !appends.start(&**service, results.appends, now)
+                {
+                    let pool = &pool.name;
+                    tracing::error!(pool, "a worker sent too many appends");
+                    connection.kill(KillReason::BeyondLimits);
                     break;
                 }
                 if !results.progress.is_empty() {
@@ -102,4 +115,5 @@ pub(crate) async fn read_messages(
         pool.workers_changed();
     }
     connection.close();
+    appends.finish().await;
 }

@@ -1,5 +1,6 @@
 //! Connections of workers, and of external processes that offer tools.
 
+mod appends;
 pub(crate) mod endpoints;
 pub(crate) mod messages;
 pub(crate) mod outgoing;

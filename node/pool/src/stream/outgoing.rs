@@ -15,7 +15,7 @@ use crate::connection::Connection;
 use crate::pool::Pool;
 
 /// The additions to the protocol that this node supports; see `Welcome.revision`.
-const REVISION: u32 = 2;
+const REVISION: u32 = 3;
 
 /// The stream of messages to a worker. Each message contains all calls that wait when it is created. While one
 /// message is written, more calls accumulate for the next one, so no timer is needed.

@@ -6,8 +6,8 @@ use prost::Message as _;
 use snakepit_keys::Key;
 use snakepit_machine::stored::JobEntryRecorded;
 use snakepit_machine::{
-    Answer, AppendJournal, CALL_EXTRA_BYTES_MAX, CommitJobs, JobRow, JobRows as _, OPEN_EPOCH,
-    Rejection,
+    Answer, AppendJournal, CALL_EXTRA_BYTES_MAX, CommitJobs, EntryPhase, JobRow, JobRows as _,
+    OPEN_EPOCH, Rejection, Rows, WorkflowRow,
 };
 use snakepit_proto::session::{AppendJournalRequest, JournalEntry, LoadJournalResponse};
 use snakepit_storage::StateStore;
@@ -39,6 +39,29 @@ impl LoadedEntry {
     }
 }
 
+/// The error for an append that its attempt and the journal's length don't identify.
+pub(crate) fn append_needs_id() -> Failure {
+    Failure::Invalid(
+        "only an append of starts and ends, without a commit, may lack a request id; hint: send one".into(),
+    )
+}
+
+/// Adds the state of a workflow to a page of its journal.
+fn describe_workflow(
+    page: &mut LoadJournalResponse,
+    rows: &dyn Rows,
+    job: &JobRow,
+    workflow: &WorkflowRow,
+) -> Result<(), Failure> {
+    page.open_waits = workflow.waits.keys().copied().collect();
+    page.is_stopped = Some(workflow.stop > 0);
+    page.has_steps = rows
+        .job_steps(&job.session_id, OPEN_EPOCH, &job.name)?
+        .is_some();
+    page.is_retried = workflow.last_entry < job.submitted;
+    Ok(())
+}
+
 impl Jobs {
     /// Reads a page of the journal. The caller adds the entries to the response. No barrier is needed: this node has applied
     /// the attempt's claim, which fences all earlier attempts.
@@ -61,30 +84,13 @@ impl Jobs {
         skip: usize,
     ) -> Result<(LoadJournalResponse, Vec<LoadedEntry>), Failure> {
         let key = self.replica.session_key(context, &job.session_id).await?;
-        let limits = &self.replica.settings.limits;
-        let seed = job.idempotency_key().into_bytes();
-        let mut response = LoadJournalResponse {
-            seed: key
-                .as_ref()
-                .map(|key| key.digest(&seed))
-                .unwrap_or(seed)
-                .into(),
-            retries,
-            retry_delay_ms: job.options.retry_delay_ms,
-            entries_max: limits.journal_entries_max,
-            // The rest is for names and encryption.
-            bytes_max: limits.value_bytes_max + CALL_EXTRA_BYTES_MAX / 2,
-            ..LoadJournalResponse::default()
-        };
+        let mut response = self.page_with_settings(&job, retries, key.as_deref());
         let page_bytes = context.message_bytes_max / 2;
         let session_id = job.session_id.clone();
         let read = self.replica.read_view(move |state, rows| {
             let (id, name) = (&job.session_id, &job.name);
             let workflow = rows.workflow(id, name)?.unwrap_or_default();
-            response.open_waits = workflow.waits.keys().copied().collect();
-            response.is_stopped = Some(workflow.stop > 0);
-            response.has_steps = rows.job_steps(id, OPEN_EPOCH, name)?.is_some();
-            response.is_retried = workflow.last_entry < job.submitted;
+            describe_workflow(&mut response, rows, &job, &workflow)?;
 
             let positions = rows.journal(id, name)?.into_iter();
             let mut entries = Vec::new();
@@ -110,6 +116,45 @@ impl Jobs {
         }
         response.now_ms = self.replica.group.now_ms();
         Ok((response, entries))
+    }
+
+    /// What [`Self::load_journal`] would return for an attempt whose job has no journal yet. The page can't become outdated
+    /// before the first append, because until then a stop cancels the attempt instead of entering its journal.
+    pub(crate) async fn empty_journal(
+        &self,
+        job: &JobRow,
+        retries: u32,
+    ) -> Result<LoadJournalResponse, Failure> {
+        let context = self.replica.internal_context(&job.principal)?;
+        let key = self.replica.session_key(&context, &job.session_id).await?;
+        let mut page = self.page_with_settings(job, retries, key.as_deref());
+        describe_workflow(
+            &mut page,
+            &self.replica.state.rows(),
+            job,
+            &WorkflowRow::default(),
+        )?;
+        page.now_ms = self.replica.group.now_ms();
+        Ok(page)
+    }
+
+    fn page_with_settings(
+        &self,
+        job: &JobRow,
+        retries: u32,
+        key: Option<&Key>,
+    ) -> LoadJournalResponse {
+        let limits = &self.replica.settings.limits;
+        let seed = job.idempotency_key().into_bytes();
+        LoadJournalResponse {
+            seed: key.map(|key| key.digest(&seed)).unwrap_or(seed).into(),
+            retries,
+            retry_delay_ms: job.options.retry_delay_ms,
+            entries_max: limits.journal_entries_max,
+            // The rest is for names and encryption.
+            bytes_max: limits.value_bytes_max + CALL_EXTRA_BYTES_MAX / 2,
+            ..LoadJournalResponse::default()
+        }
     }
 
     /// Encodes an entry for a worker that runs with the rights of `context`.
@@ -154,6 +199,11 @@ impl Jobs {
                     "a journal entry is malformed: {error}; hint: upgrade the worker's package"
                 ))
             })?;
+            let phase = EntryPhase::from_name(&entry.phase);
+            let is_start_or_end = matches!(phase, Some(EntryPhase::Start | EntryPhase::End));
+            if context.origin.request_id.is_empty() && !is_start_or_end {
+                return Err(append_needs_id());
+            }
             // Sealing binds the values to this name.
             entry.name.clone_from(&job.name);
             if let Some(wait) = entry.wait.as_mut().filter(|wait| !wait.jobs.is_empty()) {
@@ -172,6 +222,25 @@ impl Jobs {
             changes,
         };
         Ok(self.replica.commit_entries(context, body).await?.0)
+    }
+
+    /// Whether the calling attempt still runs, and its journal has this length. Only the attempt can change the length, so
+    /// this tells whether an append without a request id has taken effect.
+    pub(crate) async fn has_journal_length(
+        &self,
+        context: &RequestContext,
+        length: usize,
+    ) -> Result<bool, Failure> {
+        self.replica.catch_up_for(context).await?;
+        let call_id = context.origin.call_id.clone();
+        let read = self.replica.read_view(move |_, rows| {
+            let Some(attempt) = rows.attempt(&call_id)? else {
+                return Ok(false);
+            };
+            let workflow = rows.workflow(&attempt.session_id, &attempt.name)?;
+            Ok(workflow.is_some_and(|workflow| workflow.length as usize == length))
+        });
+        read.await
     }
 
     /// Reads back the entry that the attempt has just appended at this log index, so that it sees exactly what a replay will.

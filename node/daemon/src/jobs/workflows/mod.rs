@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use snakepit_machine::{JobRow, JobRows as _, Rejection};
 
+pub(crate) use self::journal::append_needs_id;
 pub(super) use self::questions::Audience;
 use super::Jobs;
 use super::entry::take_entry;

@@ -1,5 +1,6 @@
 //! Tests of the calls and workers of a pool, without processes.
 
+mod appends;
 mod chains;
 mod circuits;
 mod ends;

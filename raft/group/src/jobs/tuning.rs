@@ -19,8 +19,8 @@ pub(super) const BACKLOG_MIN: u64 = 100;
 pub(super) const FLOOR_PER_WORKER: u32 = 4;
 /// The target delay, as a multiple of the fastest claim. With group commit, a claim also waits for the entries in flight.
 pub(super) const TARGET_FACTOR: u32 = 3;
-/// Added to the target, because nobody notices so little.
-pub(super) const TARGET_SLACK: Duration = Duration::from_millis(10);
+/// Added to the target, for the jitter of very fast claims. A backlog grows until everybody's requests wait this much longer.
+pub(super) const TARGET_SLACK: Duration = Duration::from_millis(2);
 /// In each round, the window changes by its size divided by this.
 pub(super) const STEP_DIVISOR: u32 = 8;
 /// The shortest round, so that a fast disk doesn't decide the pace. The longest is `WAIT_MAX`.

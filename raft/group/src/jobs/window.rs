@@ -221,6 +221,16 @@ mod tests {
     }
 
     #[test]
+    fn a_backlog_slows_a_fast_node_by_no_larger_factor_than_a_slow_one() {
+        const KNEE: u64 = 8;
+        for (seed, idle_ms) in (0..).zip([2, 4, 40]) {
+            let running = run(seed, idle_ms, 8, |jobs| idle_ms * jobs.max(KNEE) / KNEE);
+            let most = running[5..].iter().max().unwrap();
+            assert!(*most <= 5 * KNEE as usize, "seed {seed}: {running:?}");
+        }
+    }
+
+    #[test]
     fn a_slow_disk_or_a_distant_leader_is_no_congestion() {
         assert_eq!(run(1, 100, 8, |_| 100)[10], SLOTS);
         for commits in [8, 60] {

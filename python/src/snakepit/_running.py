@@ -210,8 +210,6 @@ class WorkflowStep(Protocol):
 
     # What ends `until_stopped`. None in the cleanup after a stop.
     stop_request: StopRequest | None
-    # The `_nested_calls.Records` of all its tries.
-    key_reads: Any
 
     @property
     def idempotency_key(self) -> str:
@@ -224,6 +222,14 @@ class WorkflowStep(Protocol):
 
     def changed(self, name: str) -> bool:
         """The answer that the workflow's function got."""
+        ...
+
+    def note_source(self, session_id: str) -> None:
+        """Note that the step has read another session."""
+        ...
+
+    def begin_nested_calls(self) -> Any:
+        """The `NestedCalls` of this try."""
         ...
 
     def warn_of_uncommitted_changes(self) -> None:

@@ -94,7 +94,7 @@ def job_requests(node: LocalCluster) -> Counter[str]:
         ("durable_steps", 0, 2, {}),
         ("durable_steps", STEPS, 2 + STEPS, {"PutStep": STEPS}),
         # A step's end shares an entry with the next one's start.
-        ("workflow_steps", STEPS, 3 + STEPS, {"LoadJournal": 1, "AppendJournal": 1 + STEPS}),
+        ("workflow_steps", STEPS, 3 + STEPS, {"AppendJournal": 1 + STEPS}),
     ],
 )
 def test_a_job_takes_two_entries_and_each_step_one(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import subprocess
 import sys
 from pathlib import Path
@@ -47,8 +46,8 @@ def test_tools_and_steps_run_on_uvloop(node: FakeNode, tmp_path: Path, examples:
     (tmp_path / "use_uvloop.py").write_text(recipe.text)
     (tmp_path / "adapter.py").write_text(ADAPTER)
 
-    with contextlib.closing(FakeJournal(node)) as journal:
-        for slots in ("1", "4"):
-            worker = journal.start("adapter", PYTHONPATH=str(tmp_path), SNAKEPIT_WORKER_SLOTS=slots)
-            assert worker.ask("in_tool") == "uvloop"
-            assert worker.value(attempt(worker, "in_step")) == "uvloop"
+    journal = FakeJournal(node)
+    for slots in ("1", "4"):
+        worker = journal.start("adapter", PYTHONPATH=str(tmp_path), SNAKEPIT_WORKER_SLOTS=slots)
+        assert worker.ask("in_tool") == "uvloop"
+        assert worker.value(attempt(worker, "in_step")) == "uvloop"

@@ -186,6 +186,7 @@ class FakeNode:
             message_bytes_max=message_bytes_max,
         )
         self.token = "secret"
+        self.on_append: Callable[[Link, wire.Append], None] = lambda *_: None
         self.stderr: Any = subprocess.PIPE
         self.python = sys.executable
         self._tls = tls
@@ -262,6 +263,8 @@ class FakeNode:
         def read() -> None:
             for message in incoming:
                 link.take(message)
+                for append in message.results.appends:
+                    self.on_append(link, append)
             link.end()
 
         threading.Thread(target=read, daemon=True).start()

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
+import time
+from pathlib import Path
 from typing import Any
 
-from snakepit import step, workflow
+import snakepit
+from snakepit import Session, step, workflow
 
 RUNS: list[object] = []
 
@@ -22,6 +26,67 @@ async def two_steps() -> list[object]:
     await echo("a")
     await echo("b")
     return RUNS
+
+
+@step
+def mark(folder: str, name: str) -> str:
+    """Fails if it runs twice."""
+    Path(folder, name).touch(exist_ok=False)
+    return name
+
+
+@step(timeout_s=60)
+async def mark_async(folder: str, name: str) -> str:
+    return mark(folder, name)
+
+
+@workflow
+def marks(folder: str, names: list[str]) -> list[str]:
+    return [mark(folder, name) for name in names]
+
+
+@workflow
+async def marks_async(folder: str, names: list[str]) -> list[str]:
+    return [await mark_async(folder, name) for name in names]
+
+
+@workflow
+def write(session: Session) -> None:
+    with contextlib.suppress(Exception):
+        session.set("name", 1)
+
+
+@workflow
+def sleep() -> None:
+    snakepit.sleep(60)
+
+
+LOCKS = {"Lock": threading.Lock(), "RLock": threading.RLock()}
+HOLDERS: list[None] = []
+
+
+@step
+def count_holders() -> int:
+    time.sleep(0.001)
+    return len(HOLDERS)
+
+
+@workflow
+async def locked(kind: str) -> list[int]:
+    counts = []
+    for _ in range(5):
+        await echo("between")
+        with LOCKS[kind]:
+            HOLDERS.append(None)
+            counts.append(count_holders())
+            HOLDERS.pop()
+    return counts
+
+
+@workflow
+async def block(seconds: float) -> None:
+    await echo("before")
+    time.sleep(seconds)  # noqa: ASYNC251
 
 
 @step(each_call=True)

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import random
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
 from snakepit.worker._workflows import _engine
+from tests.support import fake_journal
 from tests.support.fake_journal import FakeJournal
 from tests.support.fake_node import FakeNode, Link
 from tests.support.waiting import FOREVER_MS, wait_until
@@ -21,19 +20,17 @@ TIMEOUT_MS = FOREVER_MS
 
 
 @pytest.fixture
-def journal(node: FakeNode) -> Iterator[FakeJournal]:
-    with contextlib.closing(FakeJournal(node)) as journal:
-        yield journal
+def journal(node: FakeNode) -> FakeJournal:
+    return FakeJournal(node)
 
 
 @pytest.fixture
 def worker(journal: FakeJournal) -> Link:
-    return journal.start(ADAPTER, SNAKEPIT_WORKER_SLOTS="4", SNAKEPIT_TRANSPORT="http2")
+    return journal.start(ADAPTER, SNAKEPIT_WORKER_SLOTS="4")
 
 
 def attempt(link: Link, tool: str, **arguments: object) -> int:
-    job = wire.JobAttempt(id="j@s", attempt=1, idempotency_key="k")
-    return link.call_many([(tool, arguments)], session="s", deadline_ms=TIMEOUT_MS, fields=[{"job": job}])[0]
+    return fake_journal.attempt(link, tool, TIMEOUT_MS, **arguments)
 
 
 def drain(link: Link, deadline_ms: int) -> None:
@@ -55,6 +52,23 @@ def test_a_workflow_is_suspended_before_its_next_step(worker: Link, tmp_path: Pa
     first.open()
     assert is_due_at_once(worker, call)
     assert not second.has_begun
+
+
+def test_a_step_does_not_begin_if_the_drain_arrives_during_its_commit(
+    journal: FakeJournal, worker: Link, tmp_path: Path
+) -> None:
+    journal.on_append = lambda _: False
+    gates = holds(tmp_path, 2)
+    calls = [
+        attempt(worker, "in_order", gates=[gates[0].path]),
+        attempt(worker, "in_parallel", branches=[[gates[1].path]]),
+    ]
+    wait_until(lambda: len(journal.appends) == 2)
+    drain(worker, TIMEOUT_MS // 2)
+    for append in journal.appends:
+        fake_journal.confirm(worker, append)
+    assert all(is_due_at_once(worker, call) for call in calls)
+    assert not any(gate.has_begun for gate in gates)
 
 
 def test_concurrent_steps_end_first(journal: FakeJournal, worker: Link, tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
 from snakepit._transport._methods import PRINCIPAL
 from snakepit.errors import Refused, SnakepitError, Unavailable
 from snakepit.worker._calls._telemetry import Telemetry
-from snakepit.worker._connection._connection import Connection, begin_drain
+from snakepit.worker._connection._connection import Connection, NodeTooOld, begin_drain
 from snakepit.worker._connection._hello import hello
 from snakepit.worker._execution._instances import Instances
 from snakepit.worker._host import Host
@@ -79,7 +79,7 @@ class Offer:
                 await self._serve_once()
                 delay_s = DELAY_MIN_S
             except (Unavailable, Refused) as error:
-                is_refused = isinstance(error, Refused)
+                is_refused = isinstance(error, Refused | NodeTooOld)
                 logger.log(logging.ERROR if is_refused else logging.DEBUG, "%s: %s", self.target, error)
                 self._record_attempt(error)
                 delay_s = _DELAY_REFUSED_S if is_refused else min(DELAY_MAX_S, 2 * delay_s)

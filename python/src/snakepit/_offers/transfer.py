@@ -26,7 +26,15 @@ async def transfer(
     bytes_max = min(welcome.message_bytes_max or MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX)
     outbox.limit_messages(bytes_max)
     callbacks = Callbacks(target, bytes_max, tls, is_fleet=is_fleet)
-    runner = Runner(instances, callbacks, outbox, dispatcher.tools, bytes_max, telemetry=telemetry)
+    runner = Runner(
+        instances,
+        callbacks,
+        outbox,
+        dispatcher.tools,
+        bytes_max,
+        appends=dispatcher.appends,
+        telemetry=telemetry,
+    )
     dispatcher.start(runner, chunk_credits=welcome.chunk_credits)
     process_hooks.add(telemetry)
     try:

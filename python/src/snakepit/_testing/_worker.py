@@ -18,7 +18,7 @@ from snakepit._client._ops import tools
 from snakepit._client._ops.commits import Attempts
 from snakepit._offers import process_hooks
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._proto.session_v1_pb2 import CommitRequest
+from snakepit._proto.session_v1_pb2 import AppendJournalRequest, CommitRequest
 from snakepit._proto.worker_v1_pb2 import Call, Chunk, JobAttempt, Progress, Result
 from snakepit._running import StopRequest, workflow_hosts
 from snakepit._testing import _support
@@ -35,6 +35,7 @@ from snakepit.worker._execution._instances import Instances
 from snakepit.worker._jobs._hazards import FAILED_STEP, WARNING, early_warning
 from snakepit.worker._runner import Runner
 from snakepit.worker._runtime._tool_loop import ToolLoop
+from snakepit.worker._wire._appends import Append
 from snakepit.worker._wire._item_queue import Item, fill_progress
 from snakepit.worker._workflows import _mistakes
 
@@ -80,6 +81,7 @@ class Worker:
                 outbox,
                 self._loop,
                 MESSAGE_BYTES_MAX,
+                appends=self,
                 logs_failures=False,
                 report_unsafe_replay=self._unsafe_replays.append,
             )
@@ -156,6 +158,16 @@ class Worker:
     def post(self, chunk: Chunk) -> None:
         """Receive a chunk from the runner, in place of the connection to the node."""
         self._streams[chunk.sequence].received.put(chunk)
+
+    def send(self, append: Append) -> None:
+        """Commit a journal's entries at once."""
+        request = AppendJournalRequest.FromString(append.request)
+        try:
+            response = self._node.transport(append.invocation).unary(_methods.APPEND_JOURNAL, request)
+        except errors.SnakepitError as error:
+            append.answer(error=error)
+        else:
+            append.answer(response.SerializeToString())
 
     def send_item(self, item: Item, _value_bytes: int) -> None:
         """Receive an item of a job from the runner. Stops its generator if the job has ended."""

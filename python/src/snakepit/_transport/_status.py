@@ -216,7 +216,7 @@ def from_status(
         raised.maybe_done = maybe_done is not False
         return raised
     if REASON not in trailers and (size := _wording.too_large(text)):
-        return _too_large(*size)
+        return too_large(int(size[0]), int(size[1]), is_response=size[2])
     if code is grpc.StatusCode.UNAVAILABLE and (problem := _wording.certificate_problem(text)):
         return _untrusted(*problem)
     kind = _NAMED.get(name) or (_KINDS.get(code, errors.SnakepitError) if code else errors.Unknown)
@@ -268,7 +268,8 @@ def _untrusted(validity: str, reason: str) -> errors.Unavailable:
     return error
 
 
-def _too_large(size: str, limit: str, is_response: bool) -> errors.Invalid:
+def too_large(size: int, limit: int, *, is_response: bool) -> errors.Invalid:
+    """The error for a message above the limit."""
     subject, hint = ("response", "request less at once") if is_response else ("request", "send less at once")
     error = errors.Invalid(
         f"the {subject} has {size} bytes, but the limit of a message is {limit}; {hint}",
@@ -276,7 +277,7 @@ def _too_large(size: str, limit: str, is_response: bool) -> errors.Invalid:
         maybe_done=is_response,
     )
     error.reason, error.limit = "too_large", "message_bytes_max"
-    vars(error)["_message_bytes_max"] = int(limit)
+    vars(error)["_message_bytes_max"] = limit
     return error
 
 

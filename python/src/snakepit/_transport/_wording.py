@@ -64,6 +64,11 @@ def ttl_limits_s(text: str) -> tuple[int, int] | None:
     return None if match is None else (-(-int(match[1]) // 1000), int(match[2]) // 1000)
 
 
+def is_older_protocol(text: str) -> bool:
+    """Whether a node of 0.10.0 has refused a worker that has workflows."""
+    return "the worker uses protocol version 2, the node 1" in text
+
+
 def too_large(text: str) -> tuple[str, str, bool] | None:
     """The size of a message that is too large, the limit, and whether it was a response."""
     if match := re.search(_TOO_LARGE, text):

@@ -34,6 +34,7 @@ from snakepit.worker._host._constructor import Creations
 from snakepit.worker._jobs import _attempts, _former_records, _hazards, _items
 from snakepit.worker._runtime import _stray_errors
 from snakepit.worker._runtime._tool_loop import ToolLoop
+from snakepit.worker._wire._appends import AppendSink
 from snakepit.worker._wire._outbox import Outbox
 
 
@@ -48,6 +49,7 @@ class Runner:
         tools: ToolLoop,
         bytes_max: int,
         *,
+        appends: AppendSink,
         telemetry: Telemetry | None = None,
         logs_failures: bool = True,
         report_unsafe_replay: Callable[[str], None] | None = None,
@@ -59,6 +61,7 @@ class Runner:
         self._streams = Streams(self._interface, outbox, tools, bytes_max)
         self._tools = tools
         self._outbox = outbox
+        self._appends = appends
         self._telemetry = telemetry or Telemetry()
         self._bytes_max = bytes_max
         self._logs_failures = logs_failures
@@ -149,6 +152,7 @@ class Runner:
             self._tools,
             self._host.code,
             scope=request_scope,
+            appends=self._appends,
             outbox=self._outbox,
         )
         try:

@@ -182,6 +182,7 @@ class Worker:
             self._outbox,
             tools,
             settings.message_bytes_max,
+            appends=self._dispatcher.appends,
             telemetry=self._telemetry,
         )
         # Loading a model can take minutes, or hang.

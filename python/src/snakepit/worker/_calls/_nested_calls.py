@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from snakepit._running import WorkflowStep, has_safe_defaults, workflow_step
 from snakepit._tools import _scopes
@@ -33,9 +33,6 @@ class Records:
 
     def __init__(self, stored: Iterable[str] = (), *, are_lost: bool = False) -> None:
         self.are_lost = are_lost
-        self.checks = _key_reads.Checks()
-        # Fails the current try, even if its code catches the error.
-        self.refusal: Refused | None = None
         self.keys: dict[bytes, _key_reads.Keys] = {}
         self._ordered: list[str] = []
         for record in map(bytes.fromhex, stored):
@@ -69,20 +66,34 @@ _innermost: Final[ContextVar[Call | None]] = ContextVar("snakepit_nested_call", 
 _lock: Final = threading.RLock()
 
 
-def begin_try(step: WorkflowStep) -> None:
-    """Make a try the caller of the nested calls in the current context."""
-    step.key_reads.checks, step.key_reads.refusal = _key_reads.Checks(), None
-    _innermost.set(Call(step))
+class NestedCalls:
+    """The calls inside one try."""
+
+    def __init__(self, step: WorkflowStep, records: Records) -> None:
+        self.root = Call(step)
+        self.records = records
+        self.checks = _key_reads.Checks()
+        # Fails the try, even if its code catches the error.
+        self.refusal: Refused | None = None
+
+    def finish(self, trail: Trail) -> None:
+        """Judge a try that has returned."""
+        if self.refusal is not None:
+            raise self.refusal
+        self.checks.finish(trail)
 
 
 @_scopes.scope
 def inside(name: str, digest: Callable[[], bytes] | None) -> Iterator[None]:
     """Give the block its own key if it is in a workflow's step. `digest` identifies its call."""
-    parent = _innermost.get()
-    if digest is None or parent is None or parent.step is not workflow_step.get() or not has_safe_defaults():
+    step, parent = workflow_step.get(), _innermost.get()
+    if digest is None or step is None or not has_safe_defaults():
         yield
         return
-    call = Call(parent.step, parent, name, digest)
+    if parent is None or parent.step is not step:
+        with _lock:
+            parent = cast("NestedCalls", step.begin_nested_calls()).root
+    call = Call(step, parent, name, digest)
     token = _innermost.set(call)
     parent.running[call] = None
     try:
@@ -103,7 +114,7 @@ def idempotency_key(step: WorkflowStep, trail: Trail, *, is_read: bool) -> str:
         return step.idempotency_key
     with _lock:
         if is_read:
-            _record(call, step.key_reads, trail)
+            _record(call, step.begin_nested_calls(), trail)
         return _key_of(call).hex()
 
 
@@ -118,10 +129,11 @@ def _key_of(call: Call) -> bytes:
     return call.key
 
 
-def _record(call: Call, records: Records, trail: Trail) -> None:
+def _record(call: Call, nested: NestedCalls, trail: Trail) -> None:
     if (parent := call.parent) is None:
         return
-    _record(parent, records, trail)
+    _record(parent, nested, trail)
+    records = nested.records
     group = hashlib.sha256(_key_of(parent) + call.name.encode()).digest()[:_GROUP_BYTES]
     keys = records.keys.get(group, {})
     if _key_of(call) in keys:
@@ -131,9 +143,9 @@ def _record(call: Call, records: Records, trail: Trail) -> None:
         for sibling in parent.running.copy():
             _key_of(sibling)
     try:
-        records.checks.check(call.name, keys, parent.children, trail)
+        nested.checks.check(call.name, keys, parent.children, trail)
     except Refused as error:
-        records.refusal = error
+        nested.refusal = error
         raise
     if records.are_lost:
         harmless_if = "each try passes it the same arguments for the same item"

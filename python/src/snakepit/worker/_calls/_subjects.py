@@ -6,7 +6,6 @@ that a call or a step reads are noted, so that its outcome can be protected like
 
 from __future__ import annotations
 
-from contextvars import ContextVar
 from typing import Final, Protocol
 
 from snakepit._client._ops import sessions
@@ -14,6 +13,7 @@ from snakepit._client._scope import Scope
 from snakepit._client._sender import Sender
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto import snakepit_bridge_pb2 as bridge
+from snakepit._running import workflow_step
 from snakepit._tools._durable import mark_final
 from snakepit.errors import Denied, Refused, SessionNotFoundError, SnakepitError
 from snakepit.worker._calls import _step_sources
@@ -21,9 +21,6 @@ from snakepit.worker._calls._callbacks import Callbacks, Caller
 from snakepit.worker._calls._step_runs import StepRuns
 from snakepit.worker._runtime import _stray_errors
 from snakepit.worker._runtime._output import SEALED_PREFIX
-
-# In a workflow's step: the sessions that it has read.
-sources: Final[ContextVar[set[str] | None]] = ContextVar("snakepit_sources", default=None)
 
 _READS: Final = (
     bridge.BatchGetVariablesRequest,
@@ -90,8 +87,8 @@ def _note_read(invocation: _Invocation, session_id: str) -> None:
     if session_id.startswith(SEALED_PREFIX):
         invocation.sealed_reads.add(session_id)
         _stray_errors.note_session(session_id)
-    if (read := sources.get()) is not None:
-        read.add(session_id)
+    if (step := workflow_step.get()) is not None:
+        step.note_source(session_id)
     elif session_id not in ("", invocation.call.job.id.partition("@")[2]):
         _step_sources.note([session_id])
 

@@ -24,6 +24,7 @@ from snakepit.worker._jobs import _former_records
 from snakepit.worker._runner import Runner
 from snakepit.worker._runtime._settings import MESSAGE_BYTES_MAX
 from snakepit.worker._runtime._tool_loop import ToolLoop
+from snakepit.worker._wire._appends import Append
 from snakepit.worker._workflows import _mistakes
 from snakepit.worker._workflows._attempt import Attempt
 from snakepit.worker._workflows._branches import Guess
@@ -73,6 +74,9 @@ class _JournalOnly:
 
     stream = unary
 
+    def send(self, _append: Append, /) -> None:
+        self._guard.refuse("sends a request to the cluster")
+
 
 class Checker(Runner):
     """Prepares a call as a worker does, but then only converts its arguments or replays its journal."""
@@ -82,7 +86,10 @@ class Checker(Runner):
         self._guard = Guard()
         self._node = _JournalOnly(self._guard)
         # Nothing here streams, so there is no outbox.
-        super().__init__(instances, cast(Any, self._node), cast(Any, None), tools, MESSAGE_BYTES_MAX)
+        outbox: Any = None
+        super().__init__(
+            instances, cast(Any, self._node), outbox, tools, MESSAGE_BYTES_MAX, appends=self._node
+        )
 
     def check(self, job: OpenJob) -> JobVerdict:
         """What would happen at the job's next attempt."""
@@ -172,7 +179,9 @@ class Checker(Runner):
 
     def _run_workflow(self, invocation: Invocation, call: Callable[[], Any]) -> JobVerdict:
         encode = self._interface.encoder(invocation)
-        attempt = Attempt(invocation, call, encode, self._tools, self._host.code, scope=request_scope)
+        attempt = Attempt(
+            invocation, call, encode, self._tools, self._host.code, scope=request_scope, appends=self._appends
+        )
         began = time.monotonic()
         with _mistakes.watch(self._refuse_effect):
             verdict, retimed, guess = attempt.check()

@@ -21,6 +21,7 @@ from snakepit._proto.worker_v1_pb2 import (
     Welcome,
 )
 from snakepit._transport._status import from_status, is_untrusted
+from snakepit._transport._wording import is_older_protocol
 from snakepit.errors import Refused, SnakepitError, Unavailable
 from snakepit.worker._calls._telemetry import Telemetry
 from snakepit.worker._runtime._output import logger
@@ -33,6 +34,8 @@ HEARTBEAT_INTERVAL_DEFAULT_MS: Final = 1000
 WELCOME_TIMEOUT_S: Final = 10.0
 GOODBYE_TIMEOUT_S: Final = 1.0
 _CLOSE_TIMEOUT_S: Final = 1.0
+# The `Welcome.revision` from which a node reads `Progress.earlier_values`.
+_RUNS_REVISION: Final = 3
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 # Codes after which another attempt would get the same answer.
 _PERMANENT_CODES: Final = frozenset(
@@ -44,6 +47,10 @@ _PERMANENT_CODES: Final = frozenset(
         grpc.StatusCode.FAILED_PRECONDITION,
     )
 )
+
+
+class NodeTooOld(Unavailable):
+    """A later attempt can succeed, once an operator has upgraded the node."""
 
 
 class Stream(Protocol):
@@ -115,10 +122,14 @@ class Connection:
         """Transfer messages in both directions. Returns True after a drain, False if the stream breaks."""
         telemetry.begin()
         self._dispatcher = dispatcher
-        dispatcher.attach(self._stream if isinstance(self._stream, FrameStream) else None)
+        outbox.sends_runs = welcome.revision >= _RUNS_REVISION
+        frames = self._stream if isinstance(self._stream, FrameStream) else None
+        dispatcher.attach(frames)
+        dispatcher.appends.attach(frames, welcome.message_bytes_max)
         try:
             return await self._transfer(welcome, dispatcher, outbox, telemetry)
         finally:
+            dispatcher.appends.detach()
             dispatcher.attach(None)
 
     def send_heartbeat(self) -> None:
@@ -161,6 +172,8 @@ class Connection:
     async def _read(self, dispatcher: Dispatcher, outbox: Outbox, telemetry: Telemetry) -> None:
         while (message := await self._stream.read()) is not None:
             match message.WhichOneof("message"):
+                case "appended":
+                    dispatcher.appends.receive(message.appended)
                 case "calls":
                     dispatcher.accept(message.calls.calls)
                 case "chunk_credits":
@@ -185,6 +198,11 @@ class Connection:
         error = from_status(code, details)
         if is_untrusted(error):
             return error
+        if is_older_protocol(details):
+            return NodeTooOld(
+                "the node runs an older release, which can't run this worker's workflows; "
+                "hint: upgrade the node"
+            )
         error_type = Refused if code in _PERMANENT_CODES else Unavailable
         return error_type(f"the node refused the connection: {self._end_reason()}")
 

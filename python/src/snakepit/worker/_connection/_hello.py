@@ -14,8 +14,10 @@ from snakepit.worker._host import Host
 from snakepit.worker._runtime._settings import Concurrency
 
 PROTOCOL: Final = 1
+# Workflows need `Results.appends`. This makes an older node refuse the worker before it dispatches any job.
+PROTOCOL_WITH_WORKFLOWS: Final = 2
 # The additions to the protocol that this package supports; see `Hello.revision`.
-REVISION: Final = 5
+REVISION: Final = 6
 
 
 def hello(
@@ -33,8 +35,9 @@ def hello(
         for name, entry in host.entries.items()
         if slots > 1 and not entry.is_async and (all_share_a_thread or entry.thread_sensitive)
     ]
+    has_workflows = any(entry.is_workflow for entry in host.entries.values())
     return Hello(
-        protocol=PROTOCOL,
+        protocol=PROTOCOL_WITH_WORKFLOWS if has_workflows else PROTOCOL,
         revision=REVISION,
         pid=os.getpid(),
         tools=host.specs,

@@ -27,6 +27,7 @@ from snakepit.worker._scheduling._shared_slots import SharedSlots
 from snakepit.worker._scheduling._shared_thread import SharedThread
 from snakepit.worker._scheduling._sweep import Sweep
 from snakepit.worker._scheduling._table import CallTable
+from snakepit.worker._wire._appends import Appends
 from snakepit.worker._wire._frames import FrameStream
 from snakepit.worker._wire._outbox import Outbox
 
@@ -63,6 +64,7 @@ class Dispatcher:
         self.outbox = Outbox(asyncio.get_running_loop(), self._finished, next_extra=telemetry.message)
         telemetry.wake_with(self.outbox.wake)
         self._table = CallTable(host, tools, self.outbox, credits=credits)
+        self.appends = Appends(self.outbox, lambda: len(self._table.unanswered) == 1)
         self._cancellation = Cancellation(self._table, self.outbox, tools)
         self._placement = Placement(
             self._table,
@@ -82,8 +84,9 @@ class Dispatcher:
         self._loop_watch = LoopWatch(tools, self._placement, self.is_heartbeat_due.set)
         self._host = host
         self._inline: InlineCalls | None = None
-        if inline_calls and slots == 1 and main is not None:
-            self._inline = InlineCalls(self._table, self._placement, self._sweep, self.outbox, main)
+        if inline_calls:
+            reader = main if slots == 1 else None
+            self._inline = InlineCalls(self._table, self._placement, self._sweep, self.outbox, reader)
         self._on_overdue = on_overdue
         self._on_draining = on_draining
         self._hands_over_workflows = hands_over_workflows
@@ -177,6 +180,7 @@ class Dispatcher:
         """Cancel all calls and end the threads, each after its current call."""
         self._table.is_draining = True
         self.discard(self.unanswered())
+        self.appends.close()
         self._placement.close()
         self._sweep.cancel()
         if self._overdue_timer is not None:

@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 from snakepit._proto.worker_v1_pb2 import FromWorker, ToWorker
 
 _LENGTH_BYTES: Final = 4
-_CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
+CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
 _CONNECT_TIMEOUT_S: Final = 1.0
 _RECEIVE_BYTES: Final = 256 * 1024
 # If more bytes are unsent, writers on the loop wait for the node.
@@ -245,7 +245,7 @@ class FrameStream:
             self._end(f"a message is malformed: {error}")
             return
         if message.HasField("refusal"):
-            self._code = _CODES.get(message.refusal.code, grpc.StatusCode.UNKNOWN)
+            self._code = CODES.get(message.refusal.code, grpc.StatusCode.UNKNOWN)
             self._details = message.refusal.message
         else:
             self.messages.append(message)

@@ -18,6 +18,7 @@ from snakepit.worker._jobs import _former_records
 from snakepit.worker._jobs._attempts import Unfinished, leaves
 from snakepit.worker._runtime import _output
 from snakepit.worker._runtime._tool_loop import ToolLoop
+from snakepit.worker._wire._appends import AppendSink
 from snakepit.worker._wire._outbox import Outbox
 from snakepit.worker._workflows import _mistakes
 from snakepit.worker._workflows._body import Body
@@ -69,6 +70,7 @@ class Attempt:
         release: str,
         *,
         scope: RequestScope,
+        appends: AppendSink,
         outbox: Outbox | None = None,
     ) -> None:
         _output.drop_repeated_records()
@@ -78,6 +80,7 @@ class Attempt:
         self._tools = tools
         self._release = release
         self._scope = scope
+        self._appends = appends
         self._sender = DraftSender(invocation, outbox)
 
     def run(self, report_unsafe: Callable[[str], None] | None) -> Any:
@@ -126,7 +129,7 @@ class Attempt:
 
     @_mistakes.unwatched
     def _load(self) -> ClusterJournal:
-        journal = ClusterJournal(self._invocation, self._release)
+        journal = ClusterJournal(self._invocation, self._appends, self._release)
         if journal.settings.has_steps:
             problem = "the job has stored steps with @durable, but its tool is now a @workflow"
             raise Abort(Verdict("blocked", f"{problem}; hint: roll back, and give the workflow a new name"))
@@ -152,6 +155,9 @@ class Attempt:
         token = workflow_body.set(body)
         try:
             verdict = engine.run(lambda: self._call_function(engine, body))
+            journal.wait()
+        except Abort as abort:
+            verdict = abort.verdict
         finally:
             workflow_body.reset(token)
             steps.close()

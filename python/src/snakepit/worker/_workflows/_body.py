@@ -94,7 +94,8 @@ class Body:
     @unwatched
     def call_step(self, step: Step, positional: tuple[Any, ...], named: dict[str, Any]) -> Any:
         """Run or replay a sync step."""
-        self._warn_of_timeout(step)
+        if self._engine.is_async:
+            self._warn_of_timeout(step)
         return self._perform(self._plan_step(step, positional, named, is_threaded=False))
 
     async def call_step_async(
@@ -105,7 +106,7 @@ class Body:
         guard: Callable[[StepCall], None] | None = None,
     ) -> Any:
         """Run or replay a step, while other tasks continue. `guard` may adapt it to a stop."""
-        plan = self._plan_step(step, positional, named, is_threaded=True)
+        plan = self._plan_async_step(step, positional, named, is_threaded=True)
         if guard is not None:
             guard(cast("StepCall", plan.operation))
         return await self._perform_async(plan)
@@ -147,7 +148,7 @@ class Body:
         return self.call_step_async(step, call.args, call.keywords)
 
     def _warn_of_timeout(self, step: Step) -> None:
-        if not self._engine.is_async or step.timeout_s is not None:
+        if step.timeout_s is not None:
             return
         timers = (it for it in self._engine.pending.by_key.values() if it.kind == "timer")
         if any(isinstance(it, Wait) and it.limits_work and not it.is_cancelled for it in timers):
@@ -156,7 +157,6 @@ class Body:
                 "hint: use @step(timeout_s=…)"
             )
 
-    @unwatched
     def _plan_step(
         self, step: Step, positional: tuple[Any, ...], named: dict[str, Any], *, is_threaded: bool
     ) -> Plan:
@@ -170,6 +170,9 @@ class Body:
         if delay_ms is not None:
             operation.retry_delay_ms = delay_ms
         return Plan(operation, lambda recorded: step.values.results.read(recorded.result or pb.StepResult()))
+
+    # A coroutine can't be `unwatched` as a whole.
+    _plan_async_step = unwatched(_plan_step)
 
     # --- waits ---
 
@@ -309,15 +312,17 @@ class Body:
     # --- performing operations ---
 
     def _perform(self, plan: Plan) -> Any:
-        if self._engine.is_async and isinstance(plan.operation, Wait):
+        if isinstance(plan.operation, Wait) and self._engine.is_async:
             self.refuse("an async workflow waits without await", "use AsyncSession and asyncio.sleep")
-        self.losses.check_operation(plan.operation)
+        if self.losses.exist:
+            self.losses.check_operation(plan.operation)
         return self._unwrap(plan, self._engine.call(plan.operation))
 
     async def _perform_async(self, plan: Plan) -> Any:
         if not isinstance(asyncio._get_running_loop(), ReplayLoop):
             self.refuse("the workflow runs its own event loop", "define it with async def")
-        self.losses.check_operation(plan.operation)
+        if self.losses.exist:
+            self.losses.check_operation(plan.operation)
         return self._unwrap(plan, await self._engine.call_async(plan.operation))
 
     def _unwrap(self, plan: Plan, outcome: Outcome) -> Any:
@@ -327,7 +332,8 @@ class Body:
         if outcome.status == "timeout":
             return plan.on_timeout()
         recorded = outcome.value or Recorded()
-        self._children.update(recorded.children)
+        if recorded.children:
+            self._children.update(recorded.children)
         if recorded.is_erased:
             self._engine.fail(mark_final(Refused(ERASED)))
         try:

@@ -13,47 +13,43 @@ from typing import Final
 from snakepit import _threads
 
 _TICK_S: Final = 0.01
-_IDLE_TICKS_MAX: Final = 100
+_IDLE_TICKS_MAX: Final = 10
 
 
 class Committer:
-    """One timer thread for all attempts. It runs only while they finish steps."""
+    """One timer thread for all attempts. It sleeps unless they finish steps."""
 
     def __init__(self) -> None:
+        # Each with the tick during which it was scheduled.
+        self.scheduled: dict[Callable[[], None], int] = {}
+        self._tick = 0
+        self._busy_tick = 0
+        self._is_needed = threading.Event()
         self._lock = threading.Lock()
-        # The commits that were scheduled since the last tick, and before it.
-        self._new: set[Callable[[], None]] = set()
-        self._due: set[Callable[[], None]] = set()
-        self._idle_ticks = 0
         self._thread: threading.Thread | None = None
 
     def schedule(self, commit: Callable[[], None]) -> None:
-        """Call a function on another thread after a full tick. It must not raise."""
-        with self._lock:
-            self._new.add(commit)
-            self._idle_ticks = 0
-            if self._thread is None or not self._thread.is_alive():
-                self._thread = _threads.start("commit-timer", self._run)
-
-    def cancel(self, commit: Callable[[], None]) -> None:
-        """Undo `schedule`."""
-        with self._lock:
-            self._new.discard(commit)
-            self._due.discard(commit)
+        """Call a function on another thread after a full tick, unless it is removed from `scheduled`."""
+        self.scheduled.setdefault(commit, self._tick)
+        self._busy_tick = self._tick
+        if not self._is_needed.is_set():
+            with self._lock:
+                self._is_needed.set()
+                if self._thread is None or not self._thread.is_alive():
+                    self._thread = _threads.start("commit-timer", self._run)
 
     def _run(self) -> None:
         while True:
+            if self._tick > self._busy_tick + _IDLE_TICKS_MAX:
+                self._is_needed.clear()
+                if not self.scheduled:
+                    self._is_needed.wait()
             time.sleep(_TICK_S)
-            with self._lock:
-                due = self._due
-                self._due = self._new
-                self._new = set()
-                self._idle_ticks += 1
-                if self._idle_ticks > _IDLE_TICKS_MAX:
-                    self._thread = None
-                    return
-            for commit in due:
-                _threads.start("commit", commit)
+            for commit, tick in self.scheduled.copy().items():
+                if tick < self._tick:
+                    self.scheduled.pop(commit, None)
+                    commit()
+            self._tick += 1
 
 
 COMMITTER: Final = Committer()

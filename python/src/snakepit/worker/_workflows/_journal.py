@@ -1,19 +1,15 @@
-"""Keeps a workflow's journal in the cluster, through the requests of its attempt."""
+"""Keeps a workflow's journal in the cluster. Appends use the worker's stream, and reads are requests."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import hashlib
-import itertools
 import json
-import operator
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
-
-from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto.events_v1_pb2 import JobEntryRecorded
@@ -24,7 +20,9 @@ from snakepit._transport._methods import A, Method, Q
 from snakepit._values._encoding import URL_PREFIX
 from snakepit.errors import Conflict, DataLoss, Invalid, SnakepitError
 from snakepit.worker._calls import _archived
+from snakepit.worker._calls._callbacks import request_id
 from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._wire._appends import Append, AppendSink
 from snakepit.worker._workflows import _mistakes, _outcomes
 from snakepit.worker._workflows._committer import COMMITTER
 from snakepit.worker._workflows._loop import RunningLoop
@@ -50,6 +48,7 @@ from snakepit.worker._workflows._previews import is_own_preview, preview
 from snakepit.worker._workflows._sources import Sources
 
 T = TypeVar("T")
+_Encoded = tuple[Entry, bytes]
 
 # Limits for one request. An entry that is larger than that is sent alone.
 _BATCH_ENTRIES_MAX: Final = 64
@@ -58,29 +57,7 @@ _BATCH_BYTES_MAX: Final = 256 << 10
 _ENTRY_BYTES: Final = 8 << 10
 # The pause before the next attempt, if the cluster has failed a request.
 _INTERRUPTION_MS: Final = 2000
-# `state` has these fields of an entry as a line of JSON, and then the data. The node's `jobs/entry.rs` reads
-# some of them.
-_STATE_FIELDS: Final = (
-    "key",
-    "time_ms",
-    "is_cancelled",
-    "options",
-    "tries",
-    "failures",
-    "is_polling",
-    "release",
-    "sources",
-    "losses",
-    "new_branches",
-    "origin",
-    "digests",
-    "saw_stop",
-    "resumed_ms",
-    "jobs",
-    "key_reads",
-)
-_state_of: Final = operator.attrgetter(*_STATE_FIELDS)
-_STATE_ENCODER: Final = json.JSONEncoder(separators=(",", ":"))
+_MAP_URL: Final = f"{URL_PREFIX}map"
 _NO_VALUE: Final = Recorded()
 # How a result begins that the node can no longer decrypt.
 _ENCRYPTED: Final = b"snakepit-sealed/"
@@ -100,21 +77,31 @@ def outside_body(function: Callable[..., T], /, *arguments: Any) -> T:
 
 
 class ClusterJournal:
-    """The journal of one attempt. Creating it loads the history. Everything here can raise `Abort`."""
+    """The journal of one attempt. Creating it loads the history. Everything here can raise `Abort`.
 
-    def __init__(self, invocation: Invocation, release: str) -> None:
+    `flush` doesn't wait for its append, which stays `unconfirmed` until `wait`. There is at most one.
+    """
+
+    def __init__(self, invocation: Invocation, appends: AppendSink, release: str) -> None:
         self._invocation = invocation
-        # The committer's threads flush too. After a failure on either side, nothing is sent again.
+        self._appends = appends
+        # The committer's thread flushes too. After a failure, nothing is sent again.
         self._lock = threading.RLock()
         self._failure: Verdict | None = None
-        self._staged: list[tuple[Entry, bytes]] = []
+        self._staged: list[_Encoded] = []
         self._staged_bytes = 0
+        self.unconfirmed: Append | None = None
+        self._unconfirmed_entries: list[_Encoded] = []
+        self._losses = invocation.steps.trail.losses
         self._stored_losses: set[str] = set()
         self.sources = Sources(invocation)
         self._set_clock(invocation.call.job.now_ms)
         self.transport = invocation.callbacks.transport(invocation)
         self.history = History(release=release)
         self.settings = self._load()
+        self._outcome_bytes_max = self.settings.bytes_max - _ENTRY_BYTES
+        self._batch_bytes_max = min(_BATCH_BYTES_MAX, self.settings.bytes_max)
+        self._half_full = self.settings.entries_max // 2
         if self.settings.is_stopped and invocation.stop_request is not None:
             invocation.stop_request.set()
         self._length = len(self.history.entries)
@@ -130,14 +117,22 @@ class ClusterJournal:
 
     def _load(self) -> pb.LoadJournalResponse:
         count = 0
+        job = self._invocation.call.job
+        first_page = job.journal
+        job.ClearField("journal")
         while True:
-            page = self._request(_methods.LOAD_JOURNAL, pb.LoadJournalRequest(skip=count))
+            if first_page:
+                page, first_page = pb.LoadJournalResponse.FromString(first_page), b""
+                # The call may have waited for its slot.
+                page.now_ms += int((time.monotonic() - self._invocation.received) * 1000)
+            else:
+                page = self._request(_methods.LOAD_JOURNAL, pb.LoadJournalRequest(skip=count))
             self._set_clock(page.now_ms)
             count += len(page.entries)
             for entry in map(_decode, page.entries):
                 self.sources.note(entry)
                 self._stored_losses.update(entry.losses)
-                self._invocation.steps.trail.losses.update(dict.fromkeys(entry.losses))
+                self._losses.update(dict.fromkeys(entry.losses))
                 if entry.phase == "retry":
                     self.history.retries[entry.start] = entry
                 else:
@@ -161,11 +156,12 @@ class ClusterJournal:
 
     def limit_size(self, outcome: Outcome, operation: Operation) -> Outcome:
         """The outcome, or a failure if it doesn't fit into an entry."""
-        if outcome.value is None or outcome.value.size + _ENTRY_BYTES <= self.settings.bytes_max:
+        if (value := outcome.value) is None:
             return outcome
-        problem = (
-            f"the result of {operation.name} has {outcome.value.size} bytes, which exceeds value_bytes_max"
-        )
+        size = len(value.data) + (0 if value.result is None else value.result.ByteSize())
+        if size <= self._outcome_bytes_max:
+            return outcome
+        problem = f"the result of {operation.name} has {size} bytes, which exceeds value_bytes_max"
         return _outcomes.failure(
             Invalid(problem, hint="use a step that stores it elsewhere, and returns its name")
         )
@@ -178,112 +174,154 @@ class ClusterJournal:
             message = self._prepare(entry, operation)
             self._staged.append((entry, message))
             self._staged_bytes += len(message)
-        if entry.kind in RUNS_CODE and entry.outcome is not None:
+        if entry.outcome is None:
+            return
+        if entry.kind in RUNS_CODE:
             COMMITTER.schedule(self._flush_in_background)
-        elif entry.kind == "ask" and entry.outcome is not None and entry.outcome.status == "timeout":
+        elif entry.kind == "ask" and entry.outcome.status == "timeout":
             # A last-moment answer rejects this entry, which must not look like a conflict of later changes.
             self.flush()
+            self.wait()
 
     def flush(self) -> None:
-        """Commit the staged entries."""
+        """Send the staged entries."""
+        if self._staged:
+            with self._lock:
+                self.wait()
+                if staged := self._staged:
+                    self.unconfirmed = self._send(staged, None)
+                    self._unconfirmed_entries, self._staged, self._staged_bytes = staged, [], 0
+        elif self._failure or ((append := self.unconfirmed) and append.error):
+            self.wait()
+
+    def wait(self) -> None:
+        """Wait until the entries that were sent are committed."""
         with self._lock:
+            if self.unconfirmed is not None:
+                try:
+                    try:
+                        self._confirm(self.unconfirmed, self._unconfirmed_entries)
+                    except Invalid:
+                        # A step would run again if its end were lost with a later entry that exceeds a limit.
+                        for entry in self._unconfirmed_entries:
+                            self._confirm(self._send([entry], None), [entry])
+                except SnakepitError as error:
+                    self._failure = self._abort(error).verdict
+                self.unconfirmed = None
             if self._failure is not None:
                 raise Abort(self._failure)
-            if self._staged:
-                self._flush(self._staged)
 
     def _flush_in_background(self) -> None:
-        with self._lock:
-            try:
-                self.flush()
-            except Abort as abort:
-                self._failure = abort.verdict
-            except Exception as error:
-                self._failure = self.interruption(error).verdict
-
-    def _flush(self, entries: list[tuple[Entry, bytes]]) -> None:
+        """Flush without blocking, because all attempts share the committer's thread."""
+        if not self._lock.acquire(blocking=False):
+            COMMITTER.schedule(self._flush_in_background)
+            return
         try:
-            try:
-                self._append(entries, None)
-            except Invalid:
-                # A step would run again if its end were lost with a later entry that exceeds a limit.
-                self._staged = []
-                for entry in entries:
-                    self._append([entry], None)
-        except SnakepitError as error:
-            raise self._abort(error) from None
+            append = self.unconfirmed
+            if append is not None and not append.is_answered:
+                COMMITTER.schedule(self._flush_in_background)
+            elif self._failure is None and (append is None or append.error is None):
+                self.flush()
+        except Exception as error:
+            self._failure = self.interruption(error).verdict
+        finally:
+            self._lock.release()
 
     def commit(self, entry: Entry, operation: Operation, changes: Changes) -> Entry:
         """Commit the staged entries and this one with its changes."""
         try:
             with self._lock:
                 message = self._prepare(entry, operation)
-                return _decode(self._append([*self._staged, (entry, message)], changes.request).last)
+                self.wait()
+                return _decode(self._commit([*self._staged, (entry, message)], changes.request).last)
         except SnakepitError as error:
             if _outcomes.is_transient(error):
                 raise self.interruption(error) from None
             # If the entries were the cause, this ends the attempt.
             self.flush()
+            self.wait()
             if isinstance(error, Conflict) and changes.attempts is not None:
                 with contextlib.suppress(Conflict):
                     time.sleep(changes.attempts.pause_s(error))
                     raise Rejected(None) from None
             raise Rejected(_outcomes.failure(error)) from None
 
-    def restart(self, arguments: pb.Submit, shown: dict[str, Any], cursors: Mapping[str, int]) -> None:
-        """Replace the journal with the first entry of the next round."""
-        outcome = Outcome("ok", Recorded(_as_map(preview(shown).text), arguments.SerializeToString()))
-        self.stage(Entry("restart", number=1, options=[self.round + 1, cursors], outcome=outcome), None)
-        self.flush()
-
-    def _prepare(self, entry: Entry, operation: Operation | None) -> bytes:
-        """Encode an entry, and make room for it in the next request."""
-        entries_max = self.settings.entries_max
-        hint = "end each round of a long loop with `return current_job().restart(…)`"
-        if entry.number == entries_max // 2:
-            warn_once(f"a journal of {self._invocation.call.tool} is half full; hint: {hint}")
-        if entry.number > entries_max and operation is not None and operation.start is None:
-            problem = f"its journal has reached limits.journal_entries_max, which is {entries_max}"
-            raise Abort(Verdict("blocked", f"{problem}; hint: raise the limit, and {hint}"))
-        if operation is not None:
-            self.sources.add(entry, operation)
-        if entry.number and (losses := self._invocation.steps.trail.losses):
-            entry.losses = [it for it in losses.copy() if entry.number == 1 or it not in self._stored_losses]
-        entry.release = self.history.release
-        if entry.number == 1:
-            invocation = self._invocation
-            entry.origin = [invocation.callbacks.session(invocation).caller, invocation.call.job.due_ms]
-        message = _encode(entry, operation, self.sources)
-        bytes_max = min(_BATCH_BYTES_MAX, self.settings.bytes_max)
-        if len(self._staged) == _BATCH_ENTRIES_MAX or self._staged_bytes + len(message) > bytes_max:
-            self.flush()
-        return message
-
-    def _append(
-        self, entries: list[tuple[Entry, bytes]], commit: pb.CommitRequest | None
-    ) -> pb.AppendJournalResponse:
-        if self._failure is not None:
-            raise Abort(self._failure)
-        COMMITTER.cancel(self._flush_in_background)
-        encoded = [message for _, message in entries]
-        request = pb.AppendJournalRequest(length=self._length, entries=encoded, commit=commit)
+    def _commit(self, entries: list[_Encoded], changes: pb.CommitRequest) -> pb.AppendJournalResponse:
         try:
-            response = outside_body(lambda: self.transport.unary(_methods.APPEND_JOURNAL, request))
+            response = self._confirm(self._send(entries, changes), entries)
         except SnakepitError as error:
             if _outcomes.is_transient(error):
                 self._failure = self._abort(error).verdict
             raise
+        self._staged, self._staged_bytes = [], 0
+        return pb.AppendJournalResponse.FromString(response)
+
+    def restart(self, arguments: pb.Submit, shown: dict[str, Any], cursors: Mapping[str, int]) -> None:
+        """Replace the journal with the first entry of the next round."""
+        outcome = Outcome("ok", Recorded(_as_map(preview(shown).text), arguments.SerializeToString()))
+        entry = Entry("restart", 1, outcome=outcome)
+        entry.options = [self.round + 1, cursors]
+        self.stage(entry, None)
+        self.flush()
+        self.wait()
+
+    def _prepare(self, entry: Entry, operation: Operation | None) -> bytes:
+        """Encode an entry, and make room for it in the next request."""
+        if entry.number >= self._half_full:
+            self._check_length(entry, operation)
+        if entry.number == 1:
+            invocation = self._invocation
+            entry.origin = [invocation.callbacks.session(invocation).caller, invocation.call.job.due_ms]
+        if self._losses and entry.number:
+            losses = self._losses.copy()
+            if new := [it for it in losses if entry.number == 1 or it not in self._stored_losses]:
+                entry.losses = new
+        if entry.outcome is not None and operation is not None:
+            self.sources.add(entry, entry.outcome, operation)
+        if release := self.history.release:
+            entry.release = release
+        message = _encode(entry, operation, self.sources)
+        if (
+            self._staged_bytes + len(message) > self._batch_bytes_max
+            or len(self._staged) == _BATCH_ENTRIES_MAX
+        ):
+            self.flush()
+        return message
+
+    def _check_length(self, entry: Entry, operation: Operation | None) -> None:
+        entries_max = self.settings.entries_max
+        hint = "end each round of a long loop with `return current_job().restart(…)`"
+        if entry.number == self._half_full:
+            warn_once(f"a journal of {self._invocation.call.tool} is half full; hint: {hint}")
+        if entry.number > entries_max and operation is not None and operation.start is None:
+            problem = f"its journal has reached limits.journal_entries_max, which is {entries_max}"
+            raise Abort(Verdict("blocked", f"{problem}; hint: raise the limit, and {hint}"))
+
+    def _send(self, entries: list[_Encoded], changes: pb.CommitRequest | None) -> Append:
+        COMMITTER.scheduled.pop(self._flush_in_background, None)
+        request = pb.AppendJournalRequest(length=self._length, commit=changes)
+        # Otherwise the length identifies it. A restart resets the length.
+        needs_id = changes is not None or (self.round > 0 and self._length == 1)
+        for entry, message in entries:
+            request.entries.append(message)
+            needs_id = needs_id or entry.kind != "step" or entry.phase == "retry"
+        append = Append(self._invocation, request, request_id() if needs_id else "")
+        self._appends.send(append)
+        return append
+
+    def _confirm(self, append: Append, entries: list[_Encoded]) -> bytes:
+        response = append.wait()
         for entry, _ in entries:
-            self._stored_losses.update(entry.losses)
-        self._length += sum(entry.phase != "retry" for entry, _ in entries)
-        self._staged = []
-        self._staged_bytes = 0
+            self._length += entry.phase != "retry"
+            if entry.losses:
+                self._stored_losses.update(entry.losses)
         return response
 
     # --- waits ---
 
     def poll(self, waits: Sequence[Wait], cursors: Mapping[str, int]) -> Poll:
         """Find the events that end these waits."""
+        self.wait()
         by_number = {wait.number: wait for wait in waits}
         request = pb.PollWaitsRequest(waits={wait.number: cursors.get(wait.call, 0) for wait in waits})
         request.skip_consumed.extend(
@@ -357,42 +395,44 @@ def record_job(job: pb.Job) -> Recorded:
 
 
 def _as_map(text: bytes) -> pb.StepResult:
-    return pb.StepResult(value=WireAny(type_url=f"{URL_PREFIX}map", value=text))
+    shown = pb.StepResult()
+    value = shown.value
+    value.type_url = _MAP_URL
+    value.value = text
+    return shown
 
 
 def _shown_arguments(operation: Operation, sources: Sources) -> pb.StepResult:
-    if isinstance(operation, Wait) and operation.condition and operation.condition.question:
-        return operation.condition.question
     if sources.may_hide(operation) and (hidden := outside_body(sources.hidden_arguments, operation)):
         return _as_map(preview(hidden).text)
     if operation.preview is not None:
         return _as_map(operation.preview())
+    if isinstance(operation, Wait) and operation.condition and operation.condition.question:
+        return operation.condition.question
     if is_own_preview(operation.arguments):
         return _as_map(operation.arguments.encode())
     return _as_map(preview(json.loads(operation.arguments)).text)
 
 
 def _encode(entry: Entry, operation: Operation | None, sources: Sources) -> bytes:
-    message = JobEntryRecorded(
-        phase=entry.phase,
-        start=entry.start,
-        kind=entry.kind,
-        operation=entry.name,
-        deadline_ms=0 if entry.deadline_ms == NEVER else entry.deadline_ms,
-    )
-    if operation is not None and (entry.outcome is None or not entry.start):
+    message = JobEntryRecorded(phase=entry.phase, start=entry.start, kind=entry.kind, operation=entry.name)
+    if entry.deadline_ms != NEVER:
+        message.deadline_ms = entry.deadline_ms
+    outcome = entry.outcome
+    if operation is not None and (outcome is None or not entry.start):
         message.arguments = _shown_arguments(operation, sources).SerializeToString()
         if isinstance(operation, Wait) and operation.condition is not None:
             message.wait.CopyFrom(operation.condition.wait)
-    recorded = _NO_VALUE
-    if entry.outcome is not None:
-        recorded = entry.outcome.value or recorded
-        message.outcome = entry.outcome.status
-        message.event = entry.outcome.position
-        message.result = b"" if recorded.result is None else recorded.result.SerializeToString()
-    values = _state_of(entry)
-    state = dict(itertools.compress(zip(_STATE_FIELDS, values, strict=True), values))
-    message.state = b"%b\n%b" % (_STATE_ENCODER.encode(state).encode(), recorded.data)
+    data = b""
+    if outcome is not None:
+        message.outcome = outcome.status
+        if outcome.position:
+            message.event = outcome.position
+        if (recorded := outcome.value) is not None:
+            data = recorded.data
+            if recorded.result is not None:
+                message.result = recorded.result.SerializeToString()
+    message.state = b"%b\n%b" % (_outcomes.compact_json(entry.__dict__).encode(), data)
     return message.SerializeToString()
 
 
@@ -401,14 +441,9 @@ def _decode(stored: pb.JournalEntry) -> Entry:
     line, _, data = message.state.partition(b"\n")
     state: dict[str, Any] = json.loads(line)
     entry = Entry(
-        message.phase,
-        number=message.number,
-        kind=message.kind,
-        name=message.operation,
-        start=message.start,
-        deadline_ms=message.deadline_ms or NEVER,
-        **{name: state[name] for name in _STATE_FIELDS if name in state},
+        message.phase, message.number, start=message.start, deadline_ms=message.deadline_ms or NEVER
     )
+    entry.kind, entry.name, entry.__dict__ = message.kind, message.operation, state
     # Journals of releases up to 0.10.0 name a tool to which their sealed job has already sent arguments.
     if tool := state.get("outside_tool"):
         entry.losses = [

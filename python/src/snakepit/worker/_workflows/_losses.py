@@ -47,15 +47,14 @@ class Losses:
         # What remains of those that have lost a part.
         self._remains: dict[str, object] = {}
         self._redacted_messages: set[str] = set()
-
-    def __bool__(self) -> bool:
-        return bool(self._hidden or self._remains)
+        self.exist = False
 
     def note(self, error: BaseException, recorded: Recorded) -> None:
         """Examine an exception that the function is about to get."""
         # This searches the program's objects, and a warning must not change how its job ends.
         with contextlib.suppress(Exception):
             self._note(error, json.loads(recorded.data))
+        self.exist = bool(self._hidden or self._remains)
 
     def _note(self, error: BaseException, stored: _failures.Stored) -> None:
         if HIDDEN in stored["message"]:
@@ -76,14 +75,14 @@ class Losses:
 
     def check_operation(self, operation: Operation) -> None:
         """Check the arguments of a new operation. The journal has the warnings about replayed ones."""
-        if self and not self._engine.is_repeating:
+        if not self._engine.is_repeating:
             passed = json.loads(operation.arguments) if operation.passed is None else operation.passed
             self.check(passed, "its question" if operation.kind == "ask" else describe(operation))
 
     def check(self, value: object, target: str) -> None:
         """Warn if a value contains what stands for a lost one."""
         with contextlib.suppress(Exception):
-            if self and (names := self._find(list(nested(value)))):
+            if self.exist and (names := self._find(list(nested(value)))):
                 shown = " or ".join(sorted(names)[:_NAMES_MAX])
                 warn_of_loss(self._invocation, f"passes {shown} to {target}, {_REMOVED}")
 

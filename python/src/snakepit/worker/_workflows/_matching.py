@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -27,11 +28,12 @@ class Matcher:
     def find(self, entry: Entry, blocker: Operation | None) -> Operation | None:
         """The entry's operation. After a loose match, it has another key than the entry."""
         exact = self._pending.by_key.get(entry.key)
-        if blocker not in (None, exact):
+        if blocker is not None and blocker is not exact:
             exact = None
         if entry.phase != "start" or (exact is not None and entry.kind != "timer"):
             return exact
-        oldest = next((it for it in select(self._pending.changed, blocker) if fits(entry, it)), None)
+        new = self._pending.changed if blocker is None else select(self._pending.changed, blocker)
+        oldest = next(filter(functools.partial(fits, entry), new), None)
         if entry.kind != "timer" or exact is oldest or self._durations_differ(entry):
             return oldest
         return exact

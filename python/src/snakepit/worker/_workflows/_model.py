@@ -93,11 +93,6 @@ class Recorded:
     # Whether it came from a sealed session whose subject has been erased since. `data` then has no values.
     is_erased: bool = False
 
-    @property
-    def size(self) -> int:
-        """Its size in an entry, in bytes."""
-        return len(self.data) + (0 if self.result is None else self.result.ByteSize())
-
     def decode(self) -> Any:
         """The value in `result`."""
         assert self.result is not None  # noqa: S101
@@ -179,9 +174,12 @@ class Inputs(Protocol):
         ...
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False)
 class Operation:
-    """One call of a step, a wait or the session. Its key is made of its first three fields."""
+    """One call of a step, a wait or the session. Its key is made of its first three fields.
+
+    It has no slots, so that the many fields which keep their defaults cost nothing.
+    """
 
     kind: Kind
     name: str
@@ -191,7 +189,7 @@ class Operation:
     # Makes its preview, if classes may hide parts of `arguments`.
     preview: Callable[[], bytes] | None = None
     # Options that may differ between attempts. The start entry keeps their first values.
-    options: Sequence[Any] = ()
+    options: Sequence[Any] = field(default=(), init=False)
     # Whether it only submits jobs. They outlive a cut, so it isn't repeated.
     is_submit: bool = False
     # The ids of the jobs that it reads, controls or submits to another session.
@@ -199,22 +197,21 @@ class Operation:
     # The arguments of a function, as the workflow has passed them.
     passed: object = None
     # Whether a try in this attempt has needed archived events that the node can't read.
-    needs_archive: bool = False
+    needs_archive: bool = field(default=False, init=False)
     # The other sessions that it has read in this attempt.
     sources: set[str] = field(default_factory=set)
 
     # The engine sets the rest.
-    key: str = ""
-    start: Entry | None = None
-    is_cancelled: bool = False
-    outcome: Outcome | None = None
+    key: str = field(default="", init=False)
+    start: Entry | None = field(default=None, init=False)
+    # The number of its start entry; 0 before that.
+    number: int = field(default=0, init=False)
+    is_cancelled: bool = field(default=False, init=False)
+    outcome: Outcome | None = field(default=None, init=False)
+    # For a step: the calls inside its tries that have read their keys.
+    key_reads: Records | None = field(default=None, init=False)
     # Resumes the task that awaits it. None if its caller blocks the thread.
-    wake: Callable[[], object] | None = None
-
-    @property
-    def number(self) -> int:
-        """The number of its start entry; 0 before that."""
-        return 0 if self.start is None else self.start.number
+    wake: Callable[[], object] | None = field(default=None, init=False)
 
     @property
     def call(self) -> str:
@@ -222,14 +219,14 @@ class Operation:
         return self.key.partition("#")[0]
 
 
-@dataclass(eq=False, slots=True, kw_only=True)
+@dataclass(eq=False, kw_only=True)
 class Request(Operation):
     """A read or a write of the session."""
 
     run: Callable[[], Outcome]
 
 
-@dataclass(eq=False, slots=True, kw_only=True)
+@dataclass(eq=False, kw_only=True)
 class StepCall(Operation):
     """A call of a step, or a relay."""
 
@@ -237,18 +234,17 @@ class StepCall(Operation):
     retries: int = 0
     retry_delay_ms: int = 1000
     # Whether a stop ends it between two tries. By default, it does if the step is polling.
-    stop_ends_pause: bool | None = None
+    stop_ends_pause: bool | None = field(default=None, init=False)
     # Whether its try only waits to be cancelled. See `StopScope`.
-    is_parked: bool = False
+    is_parked: bool = field(default=False, init=False)
 
     # The engine sets the rest. Its latest failed try, and whether that was in this attempt.
-    retry: Entry | None = None
-    has_just_failed: bool = False
-    key_reads: Records = field(default_factory=Records)
+    retry: Entry | None = field(default=None, init=False)
+    has_just_failed: bool = field(default=False, init=False)
     # How often a cut has dropped its success.
-    repeats: int = 0
+    repeats: int = field(default=0, init=False)
     # Whether it began after the workflow had learned of a stop.
-    is_cleanup: bool = False
+    is_cleanup: bool = field(default=False, init=False)
 
     @property
     def due_ms(self) -> int:
@@ -261,7 +257,7 @@ class StepCall(Operation):
         return f"{self.key}/{self.repeats}" if self.repeats else self.key
 
 
-@dataclass(eq=False, slots=True, kw_only=True)
+@dataclass(eq=False, kw_only=True)
 class Wait(Operation):
     """A timer, or a wait for a condition."""
 
@@ -275,29 +271,38 @@ class Wait(Operation):
     due_ms: int = NEVER
 
 
-@dataclass(slots=True)
 class Entry:
-    """An entry of the journal. Its phases are those of the event `JobEntryRecorded`."""
+    """An entry of the journal. Its phases are those of the event `JobEntryRecorded`.
 
-    phase: str
-    number: int = 0
-    time_ms: int = 0
-    key: str = ""
-    kind: str = ""
-    name: str = ""
-    start: int = 0
-    is_cancelled: bool = False
-    deadline_ms: int = NEVER
+    That event has fields for the slots. The other attributes are stored as they appear in `vars`, so they are
+    set only if they differ from their defaults. The node's `jobs/entry.rs` reads some of them.
+    """
+
+    __slots__ = (
+        "__dict__",
+        "deadline_ms",
+        "full_arguments",
+        "has_failed",
+        "kind",
+        "name",
+        "number",
+        "outcome",
+        "phase",
+        "start",
+    )
+
+    key = ""
+    time_ms = 0
+    is_cancelled = False
     options: Sequence[Any] = ()
-    outcome: Outcome | None = None
     # For a retry: all tries so far, and those that count against `retries`.
-    tries: int = 0
-    failures: int = 0
-    is_polling: bool = False
+    tries = 0
+    failures = 0
+    is_polling = False
     # After a step's failed try: see `_nested_calls`.
     key_reads: Sequence[str] = ()
     # The code that wrote it, if that is known.
-    release: str = ""
+    release = ""
     # With an outcome: `Operation.sources`. The node applies their subjects' keys and their read rules to it.
     sources: Sequence[str] = ()
     # The warnings about lost data since the previous entry. A restart repeats all of them.
@@ -306,16 +311,36 @@ class Entry:
     new_branches: Sequence[str] = ()
     # In the first entry: the job's caller and due time, which `Job.retry` would otherwise change.
     origin: Sequence[Any] = ()
-    # In the start of a step: see `Inputs`. Stored entries without digests have small arguments in full.
+    # In the start of a step: see `Inputs`. Stored entries without digests may have `full_arguments`.
     digests: Mapping[str, str] | None = None
-    full_arguments: bytes = b""
-    saw_stop: bool = False
+    saw_stop = False
     # In an operation's first entry: `Operation.jobs`.
     jobs: Sequence[str] = ()
     # In an attempt's first entry: the function's clock since the previous one.
-    resumed_ms: int = 0
-    # In a stored end: whether a step, a called tool or an awaited job has failed.
-    has_failed: bool = False
+    resumed_ms = 0
+
+    def __init__(
+        self,
+        phase: str,
+        number: int = 0,
+        time_ms: int = 0,
+        outcome: Outcome | None = None,
+        *,
+        start: int = 0,
+        deadline_ms: int = NEVER,
+        full_arguments: bytes = b"",
+    ) -> None:
+        self.phase = phase
+        self.number = number
+        self.kind = self.name = ""
+        self.start = start
+        self.deadline_ms = deadline_ms
+        self.outcome = outcome
+        self.full_arguments = full_arguments
+        # In a stored end: whether a step, a called tool or an awaited job has failed.
+        self.has_failed = False
+        if time_ms:
+            self.time_ms = time_ms
 
     def is_from(self, release: str) -> bool:
         """Whether this code is known to have written it."""
@@ -370,7 +395,10 @@ class Journal(Protocol):
         ...
 
     def flush(self) -> None:
-        """Commit the staged entries."""
+        """Commit the staged entries.
+
+        It may return early, if no poll, commit, try or pause overtakes them.
+        """
         ...
 
     def commit(self, entry: Entry, operation: Operation, changes: Changes) -> Entry:
@@ -393,8 +421,8 @@ class StepExecutor(Protocol):
         """Ask a running step to end early."""
         ...
 
-    def collect(self, timeout_ms: int) -> list[tuple[StepCall, Outcome]]:
-        """The tries that have ended, after waiting up to this long for one."""
+    def collect(self, timeout_ms: int) -> Sequence[tuple[StepCall, Outcome | None]]:
+        """The tries that have ended, after waiting up to this long for one. None if a try hasn't begun."""
         ...
 
     def pause(self, duration_ms: int) -> bool:

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator, Mapping
-from typing import TypeVar, cast
+from collections.abc import Mapping
+from typing import TypeVar
 
 from snakepit.worker._workflows._model import Operation, StepCall, Wait, digest
 
 T = TypeVar("T", bound=Operation)
+V = TypeVar("V")
 
 
 class Pending:
     """`by_key` has all of them. The other collections are ordered subsets."""
 
     def __init__(self) -> None:
-        self._occurrences: Counter[str] = Counter()
+        self._occurrences: dict[str, int] = {}
         self.by_key: dict[str, Operation] = {}
         # Those that need an entry: they are new, were cancelled, or were reopened by a retry.
         self.changed: dict[Operation, None] = {}
@@ -25,15 +25,15 @@ class Pending:
     def add(self, operation: Operation) -> None:
         """Give a new operation its key. Equal calls are told apart by their order."""
         call = _call_of(operation)
-        self._occurrences[call] += 1
-        operation.key = f"{call}#{self._occurrences[call]}"
-        self.by_key[operation.key] = operation
+        count = self._occurrences[call] = self._occurrences.get(call, 0) + 1
+        key = operation.key = f"{call}#{count}"
+        self.by_key[key] = operation
         self.changed[operation] = None
 
     def next_key(self, operation: Operation) -> str:
         """The key that `add` would give it."""
         call = _call_of(operation)
-        return f"{call}#{self._occurrences[call] + 1}"
+        return f"{call}#{self._occurrences.get(call, 0) + 1}"
 
     def adopt(self, operation: Operation, key: str) -> None:
         """Give an operation a recorded key, which no other one may have now or later."""
@@ -46,7 +46,7 @@ class Pending:
 
     def _reserve(self, key: str) -> None:
         call, _, count = key.partition("#")
-        self._occurrences[call] = max(self._occurrences[call], int(count))
+        self._occurrences[call] = max(self._occurrences.get(call, 0), int(count))
 
     def cancel(self, operation: Operation) -> None:
         """Cancel an operation. One that hasn't started leaves no entry."""
@@ -61,10 +61,11 @@ class Pending:
     def remove(self, operation: Operation) -> None:
         """Forget an operation."""
         del self.by_key[operation.key]
-        self.changed.pop(operation, None)
-        if isinstance(operation, Wait):
+        if self.changed:
+            self.changed.pop(operation, None)
+        if self.waits and isinstance(operation, Wait):
             self.waits.pop(operation, None)
-        elif isinstance(operation, StepCall):
+        if self.idle_steps and isinstance(operation, StepCall):
             self.idle_steps.pop(operation, None)
 
     def has(self, operation: Operation) -> bool:
@@ -84,13 +85,15 @@ def _call_of(operation: Operation) -> str:
     return digest([operation.kind, operation.name, operation.arguments])
 
 
-def select(operations: Mapping[T, object], blocker: Operation | None) -> Iterator[T]:
+def select(operations: Mapping[T, object], blocker: Operation | None) -> list[T]:
     """The operations that can advance. While one of them blocks the function's thread, no other can."""
     if blocker is None:
-        return iter(operations)
-    return iter([cast("T", blocker)] if blocker in operations else [])
+        return list(operations)
+    return [blocker] if blocker in operations else []  # type: ignore[list-item]
 
 
-def first(operations: Mapping[T, object], blocker: Operation | None) -> T | None:
-    """The first of them, if there is one."""
-    return next(select(operations, blocker), None) if operations else None
+def take_first(operations: dict[T, V], blocker: Operation | None) -> tuple[T, V] | None:
+    """Remove and return the first of them, if there is one."""
+    for operation in operations if blocker is None else select(operations, blocker):
+        return operation, operations.pop(operation)
+    return None

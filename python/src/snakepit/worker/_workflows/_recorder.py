@@ -30,13 +30,14 @@ from snakepit.worker._workflows._model import (
     Poll,
     Rejected,
     Request,
+    Retry,
     StepCall,
     StepExecutor,
     Verdict,
     Wait,
     describe,
 )
-from snakepit.worker._workflows._pending import Pending, first, select
+from snakepit.worker._workflows._pending import Pending, select, take_first
 from snakepit.worker._workflows._stop_scopes import StopScope, is_overtaking
 
 # How often waits are polled during an attempt. A suspended job is woken instead.
@@ -99,23 +100,30 @@ class Recorder:
 
     def next_entry(self, blocker: Operation | None) -> Entry:
         """Work until there is an entry to deliver. Raises `Abort` to suspend the job."""
+        pending = self._pending
         while True:
-            self._check_open()
             if self._scopes or self._parked_steps:
                 self._note_parked_steps()
-            entry = self._record_change(blocker) or self._record_finished_step(blocker)
+            if pending.changed and (entry := self._record_change(blocker)):
+                return entry
+            if self._finished_steps and (entry := self._record_finished_step(blocker)):
+                return entry
+            is_busy = self._is_busy(blocker)
             try:
-                entry = entry or self._record_event(blocker)
+                if (pending.waits or not is_busy) and (entry := self._record_event(blocker, is_busy=is_busy)):
+                    return entry
             except NeedsArchive:
                 # A suspension would repeat the running steps. None starts, as the event may cancel it.
                 if not self._has_active_steps():
                     raise
-                self._collect(POLL_INTERVAL_MS)
-                continue
-            if entry is not None:
-                return entry
-            self._launch_due_steps(blocker)
-            self._wait(blocker)
+            else:
+                if pending.idle_steps:
+                    self._launch_due_steps(blocker)
+                self._journal.flush()
+                if pending.waits or pending.idle_steps or not self._running_steps:
+                    self._wait(blocker)
+                    continue
+            self._collect(POLL_INTERVAL_MS)
 
     def _note_parked_steps(self) -> None:
         parked = {step for step in self._running_steps if step.is_parked and not step.is_cancelled}
@@ -125,8 +133,8 @@ class Recorder:
         self._parked_steps = parked
 
     def _record_change(self, blocker: Operation | None) -> Entry | None:
-        while (operation := first(self._pending.changed, blocker)) is not None:
-            del self._pending.changed[operation]
+        while changed := take_first(self._pending.changed, blocker):
+            operation = changed[0]
             if operation.start is None and not isinstance(operation, Request):
                 return self._record_start(operation)
             if (kept := self._remainder.kept_outcome(operation)) is not None:
@@ -147,15 +155,19 @@ class Recorder:
         return None
 
     def _record_start(self, operation: Operation) -> Entry:
-        start = Entry("start", options=operation.options)
+        start = Entry("start")
+        if operation.options:
+            start.options = operation.options
         if isinstance(operation, Wait):
             start.deadline_ms = min(NEVER, self._journal.now_ms() + operation.timeout_ms)
         elif self._scopes and operation.kind == "step":
             overtakes = is_overtaking(cast("StepCall", operation), self._scopes, self._busy_steps())
-            start.options = [ENDS_SCOPES] if overtakes else start.options
+            if overtakes:
+                start.options = [ENDS_SCOPES]
         if operation.inputs is not None:
-            start.digests = operation.inputs.digests()
-            if (key := self._remainder.take_key(operation)) != operation.key:
+            if digests := operation.inputs.digests():
+                start.digests = digests
+            if self._history.entries and (key := self._remainder.take_key(operation)) != operation.key:
                 self._pending.adopt(operation, key)
         return self._record(start, operation)
 
@@ -163,7 +175,9 @@ class Recorder:
         while True:
             try:
                 with contextlib.suppress(Rejected):
-                    return self._record_end(request, request.run())
+                    outcome = request.run()
+                    self._check_open()
+                    return self._record_end(request, outcome)
             except NeedsArchive:
                 # The steps' ends can't overtake this entry, and a suspension would repeat them.
                 if not self._has_active_steps():
@@ -171,9 +185,9 @@ class Recorder:
                 self._collect(POLL_INTERVAL_MS)
 
     def _record_finished_step(self, blocker: Operation | None) -> Entry | None:
-        while (step := first(self._finished_steps, blocker)) is not None:
-            outcome = self._finished_steps.pop(step)
-            retry = self._plan_retry(step, outcome)
+        while finished := take_first(self._finished_steps, blocker):
+            step, outcome = finished
+            retry = None if outcome.retry is None else self._plan_retry(step, outcome, outcome.retry)
             if retry is None:
                 end = self._record_end(step, outcome)
                 if outcome.status == "unstorable" and not step.is_cancelled:
@@ -201,33 +215,35 @@ class Recorder:
             if outcome.status == "ok":
                 self._record_end(step, outcome)
 
-    def _plan_retry(self, step: StepCall, outcome: Outcome) -> Entry | None:
+    def _plan_retry(self, step: StepCall, outcome: Outcome, retry: Retry) -> Entry | None:
         previous = step.retry or Entry("retry")
-        retry = outcome.retry
-        if retry is None or step.is_cancelled or (not retry.is_polling and previous.failures >= step.retries):
+        if step.is_cancelled or (not retry.is_polling and previous.failures >= step.retries):
             return None
         delay_ms = retry.delay_ms
         if delay_ms is None:
             doublings = min(40, previous.tries if retry.is_polling else previous.failures)
             delay_ms = min(step.retry_delay_ms << doublings, max(step.retry_delay_ms, _BACKOFF_MS_MAX))
-        return Entry(
-            "retry",
-            outcome=outcome,
-            deadline_ms=min(NEVER, self._journal.now_ms() + delay_ms),
-            tries=previous.tries + 1,
-            failures=previous.failures + (0 if retry.is_polling else 1),
-            is_polling=retry.is_polling,
-        )
+        entry = Entry("retry", outcome=outcome, deadline_ms=min(NEVER, self._journal.now_ms() + delay_ms))
+        entry.tries = previous.tries + 1
+        if failures := previous.failures + (0 if retry.is_polling else 1):
+            entry.failures = failures
+        if retry.is_polling:
+            entry.is_polling = True
+        return entry
 
-    def _record_event(self, blocker: Operation | None) -> Entry | None:
+    def _is_busy(self, blocker: Operation | None) -> bool:
+        """Whether a stop has to wait for a step."""
+        for step in select(self._pending.idle_steps, blocker):
+            if not self._can_interrupt(step, self._journal.now_ms()):
+                return True
+        return self._has_active_steps()
+
+    def _record_event(self, blocker: Operation | None, *, is_busy: bool) -> Entry | None:
         """End the wait whose event or deadline came first, or deliver a stop."""
         if isinstance(blocker, StepCall) and blocker.retry is None:
             return None
         now_ms = self._journal.now_ms()
-        waits = list(select(self._pending.waits, blocker))
-        is_busy = self._has_active_steps() or not all(
-            self._can_interrupt(step, now_ms) for step in select(self._pending.idle_steps, blocker)
-        )
+        waits = select(self._pending.waits, blocker)
         if is_busy and all(wait.condition is None and wait.due_ms > now_ms for wait in waits):
             return None
         poll = self._fresh_poll(waits)
@@ -241,7 +257,9 @@ class Recorder:
             assert outcome is not None  # noqa: S101
             return self._record_end(wait, outcome)
         if poll.stop is not None and not is_busy:
-            return self._record(Entry("stop", key=self._pending.stop_key(), options=[ENDS_SCOPES]))
+            stop = Entry("stop")
+            stop.key, stop.options = self._pending.stop_key(), [ENDS_SCOPES]
+            return self._record(stop)
         return None
 
     def _earliest(self, endings: list[tuple[Event, Wait]]) -> tuple[Event, Wait]:
@@ -259,10 +277,11 @@ class Recorder:
 
     def _can_interrupt(self, step: StepCall, now_ms: int) -> bool:
         """Whether a stop can end a step, because it is certainly pausing between two polls or requests."""
+        if step.retry is None:
+            return False
         is_pausing = step.has_just_failed or step.due_ms > now_ms
         gets_cancellation = step.wake is not None or not self.is_async
-        is_polling = step.retry is not None and step.retry.is_polling
-        may_end = is_polling if step.stop_ends_pause is None else step.stop_ends_pause
+        may_end = step.retry.is_polling if step.stop_ends_pause is None else step.stop_ends_pause
         return may_end and is_pausing and gets_cancellation
 
     def _fresh_poll(self, waits: list[Wait]) -> Poll:
@@ -284,9 +303,8 @@ class Recorder:
         return poll
 
     def _launch_due_steps(self, blocker: Operation | None) -> None:
-        now_ms = self._journal.now_ms()
-        for step in list(select(self._pending.idle_steps, blocker)):
-            if step.due_ms <= now_ms:
+        for step in select(self._pending.idle_steps, blocker):
+            if step.retry is None or step.due_ms <= self._journal.now_ms():
                 self._journal.flush()
                 if self._is_leaving():
                     if not self._has_active_steps():
@@ -302,11 +320,7 @@ class Recorder:
 
     def _wait(self, blocker: Operation | None) -> None:
         """Wait for a step to end or for a deadline. Suspend the job if it would be idle for long."""
-        self._journal.flush()
-        if self._running_steps and not (self._pending.waits or self._pending.idle_steps):
-            self._collect(POLL_INTERVAL_MS)
-            return
-        waits = list(select(self._pending.waits, blocker))
+        waits = select(self._pending.waits, blocker)
         # A later poll could cover an event that `_record_event` hasn't seen, and the job would miss its wake.
         poll = self._poll
         if poll is not None and poll.stop is not None:
@@ -319,12 +333,20 @@ class Recorder:
             self._collect(max(_WAIT_MS_MIN, timeout_ms))
         elif not any(_ends_soon(it, now_ms) for it in awaited) or not self._steps.pause(timeout_ms):
             self._suspend(awaited, poll or self._fresh_poll([]), due_ms)
+        self._check_open()
 
     def _collect(self, timeout_ms: int) -> None:
         for step, outcome in self._steps.collect(timeout_ms):
             self._running_steps.remove(step)
             self._parked_steps.discard(step)
-            self._finished_steps[step] = outcome
+            if outcome is not None:
+                self._finished_steps[step] = outcome
+            elif step.is_cancelled and step.kind != "relay":
+                self._finished_steps[step] = CANCELLED
+            else:
+                self._pending.idle_steps[step] = None
+        # Another thread can close the attempt.
+        self._check_open()
 
     def _suspend(self, awaited: list[Wait | StepCall], poll: Poll, due_ms: int) -> NoReturn:
         reasons = {WAITS_FOR.get(it.kind, f"the next try of {describe(it)}") for it in awaited}
@@ -336,10 +358,11 @@ class Recorder:
         raise Abort(Verdict("waiting", reason, seen=poll.position, wake_ms=due_ms))
 
     def _record_end(self, operation: Operation, outcome: Outcome) -> Entry:
+        end = Entry("end", outcome=outcome)
+        if outcome.saw_stop:
+            end.saw_stop = True
         try:
-            end = self._record(
-                Entry("end", outcome=outcome, saw_stop=outcome.saw_stop), operation, outcome.changes
-            )
+            end = self._record(end, operation, outcome.changes)
         except Rejected as rejected:
             if outcome.drafts is not None:
                 outcome.drafts.discard()
@@ -355,30 +378,35 @@ class Recorder:
     def _record(
         self, entry: Entry, operation: Operation | None = None, changes: Changes | None = None
     ) -> Entry:
-        self._check_open()
         entry.time_ms = self._history.began_ms if self._is_first else self._journal.now_ms()
-        entry.resumed_ms = self._resumed_ms
-        entry.number = 0 if entry.phase == "retry" else self._length + 1
-        if entry.number and self._guess.answers:
-            entry.new_branches = self._guess.unrecorded()
+        if self._resumed_ms:
+            entry.resumed_ms = self._resumed_ms
+        if entry.phase != "retry":
+            entry.number = self._length + 1
+            if self._guess.answers and (branches := self._guess.unrecorded()):
+                entry.new_branches = branches
         if operation is not None:
             entry.key = operation.key
             entry.kind = operation.kind
             entry.name = operation.name
             entry.start = operation.number
-            entry.is_cancelled = operation.is_cancelled
-            entry.jobs = () if entry.start else operation.jobs
-        if isinstance(operation, StepCall) and entry.outcome is not None and entry.outcome.status != "ok":
-            entry.key_reads = operation.key_reads.stored()
-        if operation is None or changes is None:
+            if operation.is_cancelled:
+                entry.is_cancelled = True
+            if operation.jobs and not operation.number:
+                entry.jobs = operation.jobs
+            key_reads = operation.key_reads and operation.key_reads.stored()
+            if key_reads and entry.outcome is not None and entry.outcome.status != "ok":
+                entry.key_reads = key_reads
+        if changes is None or operation is None:
             self._journal.stage(entry, operation)
         else:
             entry = self._journal.commit(entry, operation, changes)
         if entry.number:
-            self._guess.recorded.update(entry.new_branches)
+            self._length = entry.number
             self._is_first = False
             self._resumed_ms = 0
-            self._length = entry.number
+            if entry.new_branches:
+                self._guess.recorded.update(entry.new_branches)
         return entry
 
 

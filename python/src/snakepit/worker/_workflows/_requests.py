@@ -253,10 +253,10 @@ class Requests:
                 problem = f"the transaction {name} changes an argument, which a replay would skip"
                 raise Abort(Verdict("blocked", f"{problem}; hint: return the new value"))
             transaction.draft.refuse_lost_changes()
-            if request is not None and self._losses:
+            if request is not None and self._losses.exist:
                 self._losses.check(_describe_commit(request), "session.transact")
             changes = None if request is None else Changes(request, attempts)
-            return Outcome("ok", Recorded(values.results.encode(value)[0]), changes=changes)
+            return Outcome("ok", Recorded(values.results.encode(value, delivers=False)[0]), changes=changes)
 
         arguments = Arguments(values, (None, *positional), named)
         operation = self.session_operation("transact", {name: list(arguments.forms.values())}, run)

@@ -14,7 +14,7 @@ from snakepit._values._known_secrets import HIDDEN
 from snakepit.worker._calls import _sealed_errors, _subjects
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._runtime._output import SEALED_PREFIX
-from snakepit.worker._workflows._model import ERASED, Entry, Operation
+from snakepit.worker._workflows._model import ERASED, Entry, Operation, Outcome
 
 # The arguments of a submit or a call that say where it goes.
 _TARGET: Final = ("session", "tool")
@@ -36,10 +36,9 @@ class Sources:
         if entry.sources:
             self._sealed.update(it for it in entry.sources if it.startswith(SEALED_PREFIX))
 
-    def add(self, entry: Entry, operation: Operation) -> None:
+    def add(self, entry: Entry, outcome: Outcome, operation: Operation) -> None:
         """Give a new entry the sources of its outcome."""
-        outcome = entry.outcome
-        if outcome is None or not (operation.sources or self._sealed or operation.jobs):
+        if not (operation.sources or self._sealed or operation.jobs):
             return
         if outcome.value is None or not self._invocation.call.job.safe_defaults:
             return
@@ -55,12 +54,13 @@ class Sources:
             sources.update(self._sealed)
         if operation.kind == "session":
             sources.update(job.partition("@")[2] for job in operation.jobs)
-        entry.sources = sorted(sources - {"", self._invocation.call.job.id.partition("@")[2]})
-        self.note(entry)
+        if others := sources - {"", self._invocation.call.job.id.partition("@")[2]}:
+            entry.sources = sorted(others)
+            self.note(entry)
 
     def may_hide(self, operation: Operation) -> bool:
         """Whether `hidden_arguments` has to look at an operation."""
-        return _is_request(operation) or (bool(self._sealed) and operation.preview is not None)
+        return _is_request(operation) if operation.preview is None else bool(self._sealed)
 
     def hidden_arguments(self, operation: Operation) -> dict[str, Any]:
         """What the log shows in place of arguments that may belong to another subject; otherwise nothing."""

@@ -19,6 +19,7 @@ from snakepit._values import _encoding
 from snakepit._values._codec import type_name
 from snakepit.errors import Invalid, NotFound, Refused
 from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._calls._nested_calls import NestedCalls, Records
 from snakepit.worker._jobs._hazards import warn_of_loss
 from snakepit.worker._workflows import _outcomes, _writes
 from snakepit.worker._workflows._journal import ClusterJournal
@@ -33,6 +34,13 @@ _ABOUT_A_JOB: Final = (sessions.GetJobRequest, sessions.StopJobRequest)
 class StepSession:
     """One try of a step. Requests that aren't about variables or submits take effect at once."""
 
+    nested_calls: NestedCalls | None = None
+    # Whether it has timed out, while its thread goes on.
+    is_abandoned = False
+    _parts: Parts | None = None
+    _is_interrupted = False
+    _is_closed = False
+
     def __init__(
         self,
         invocation: Invocation,
@@ -41,15 +49,12 @@ class StepSession:
         answers: Mapping[str, bool],
         sender: DraftSender,
     ) -> None:
+        self.step = step
         self._sender = sender
-        self._parts: Parts | None = None
-        self._is_interrupted = False
         self._answers = answers
         self._journal = journal
-        self._name = step.name
-        self._key = step.effect_key
-        self.key_reads = step.key_reads
         self._invocation = invocation
+        self.was_leaving = invocation.is_leaving
         self.stop_request = None if step.is_cleanup else invocation.stop_request
         # The changes of each variable. Reads aren't validated, so these are merged on an empty session.
         self._drafts: dict[str, Draft] = {}
@@ -57,9 +62,25 @@ class StepSession:
         # The variables whose stored value no longer matters.
         self._replaced: set[str] = set()
         self._submits: list[sessions.Submit] = []
-        self._is_closed = False
-        # Whether it has timed out, while its thread goes on.
-        self.is_abandoned = False
+
+    @property
+    def _name(self) -> str:
+        return self.step.name
+
+    @property
+    def _key(self) -> str:
+        return self.step.effect_key
+
+    def note_source(self, session_id: str) -> None:
+        """Note that the step has read another session."""
+        self.step.sources.add(session_id)
+
+    def begin_nested_calls(self) -> NestedCalls:
+        """The state of the steps that this try calls."""
+        if self.nested_calls is None:
+            self.step.key_reads = self.step.key_reads or Records()
+            self.nested_calls = NestedCalls(self, self.step.key_reads)
+        return self.nested_calls
 
     @property
     def _scope(self) -> Scope:

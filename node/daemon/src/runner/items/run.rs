@@ -60,35 +60,48 @@ impl Run {
         }
     }
 
+    /// Adds an item, and the earlier ones that it carries.
     pub(super) fn push(&mut self, item: &Progress, item_bytes_max: usize) {
-        let Some(value) = item.value.as_ref().filter(|_| item.number > self.next) else {
+        let earlier = &item.earlier_values;
+        let first = item.number.checked_sub(earlier.len() as u64 + 1);
+        let (Some(last), Some(first)) = (&item.value, first) else {
             return;
         };
-        self.next = item.number;
-        let size = value.value.len() + item.binary_value.len();
-        if size + value.type_url.len() > item_bytes_max {
+        let values = earlier.iter().map(|value| [&value[..], &[]]);
+        let values = values.chain([[&last.value[..], &item.binary_value[..]]]);
+        for (number, parts) in (first..item.number).zip(values) {
+            if number >= self.next {
+                self.next = number + 1;
+                self.store(number, &last.type_url, parts, item_bytes_max);
+            }
+        }
+    }
+
+    /// Stores an item's value and binary value, unless they are too large.
+    fn store(&mut self, number: u64, type_url: &str, parts: [&[u8]; 2], item_bytes_max: usize) {
+        let size = parts[0].len() + parts[1].len();
+        if size + type_url.len() > item_bytes_max {
             return;
         }
-        let first = item.number - 1;
         let fits = |page: &Page| {
-            page.end == first
-                && page.type_url == value.type_url
+            page.end == number
+                && page.type_url == type_url
                 && page.data.len() + size + 8 <= PAGE_BYTES
         };
         let fits = self.pages.back().is_some_and(fits);
         let last_page = fits.then(|| self.pages.pop_back()).flatten();
         self.bytes -= last_page.as_ref().map_or(0, Page::bytes);
         let mut page = last_page.unwrap_or_else(|| Page {
-            first,
-            end: first,
-            type_url: value.type_url.clone(),
+            first: number,
+            end: number,
+            type_url: type_url.to_owned(),
             data: Vec::with_capacity(size + 8),
         });
-        for part in [&value.value[..], &item.binary_value[..]] {
+        for part in parts {
             encode_varint(part.len() as u64, &mut page.data);
             page.data.extend_from_slice(part);
         }
-        page.end = item.number;
+        page.end = number + 1;
         self.bytes += page.bytes();
         self.pages.push_back(page);
     }

@@ -93,6 +93,29 @@ fn a_reader_sees_missing_numbers_and_new_runs() {
 }
 
 #[test]
+fn an_item_can_carry_the_values_of_earlier_ones() {
+    let buffers = small_buffers();
+    let (run, mut read) = (begin(&buffers, "a", 0), reader(&buffers, "a"));
+    let push_with = |number, earlier: &[&'static str], last: &str| {
+        run.sink.push(&Progress {
+            number,
+            value: Some(Any {
+                type_url: "string".into(),
+                value: last.into(),
+            }),
+            earlier_values: earlier.iter().map(|text| (*text).into()).collect(),
+            ..Progress::default()
+        });
+    };
+    // More values than numbers, then a run, one that overlaps it, and one after a gap.
+    push_with(1, &["x"], "x");
+    push_with(3, &["a", "b"], "c");
+    push_with(5, &["x", "d"], "e");
+    push_with(8, &["g"], "h");
+    assert_eq!(read(), [(0, 0, "abcde".into()), (0, 6, "gh".into())]);
+}
+
+#[test]
 fn large_runs_lose_their_oldest_items_before_small_ones_are_dropped() {
     let buffers = small_buffers();
     let small = begin(&buffers, "small", 0);

@@ -57,7 +57,7 @@ class ItemSender:
                     earlier.append(item[3])
                     continue
                 earlier_bytes = sum(map(len, earlier)) + len(earlier) * (len(item[2]) + OVERHEAD_BYTES)
-                self._send((*item, *earlier), _size(item) + earlier_bytes)
+                self._send((*item[:5], *earlier), _size(item) + earlier_bytes)
                 earlier.clear()
 
     def _send(self, item: Item, size: int) -> None:

@@ -6,7 +6,6 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 
 from bench_lib.systems.system import say
@@ -14,7 +13,9 @@ from bench_lib.systems.system import say
 
 def python_with(*requirements: str) -> Path:
     """Return the Python of an environment with these packages. Create the environment if it is missing."""
-    folder = _folder_for(requirements)
+    version = f"py{sys.version_info[0]}.{sys.version_info[1]}"
+    name = "+".join(text.replace("==", "-").replace("[redis]", "") for text in requirements)
+    folder = _cache() / f"{name}-{version}"
     python, stamp = folder / "bin/python", folder / "complete"
     if not stamp.exists():
         say(f"== installing {' '.join(requirements)} into {folder}")
@@ -22,18 +23,6 @@ def python_with(*requirements: str) -> Path:
         _run([str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *requirements])
         stamp.touch()
     return python
-
-
-def wheels_of(*requirements: str) -> Path:
-    """Return a folder with the wheels of these packages and their dependencies, to install them offline."""
-    folder = _folder_for(("wheels", *requirements))
-    stamp = folder / "complete"
-    if not stamp.exists():
-        say(f"== downloading {' '.join(requirements)} into {folder}")
-        options = ["--quiet", "--disable-pip-version-check", "--dest", str(folder)]
-        _run([sys.executable, "-m", "pip", "download", *options, *requirements])
-        stamp.touch()
-    return folder
 
 
 def npm_package(name: str, version: str) -> Path:
@@ -50,11 +39,6 @@ def npm_package(name: str, version: str) -> Path:
         _run(["npm", "install", "--prefix", str(folder), *options, f"{name}@{version}"])
         stamp.touch()
     return folder / "node_modules" / name
-
-
-def _folder_for(requirements: Sequence[str]) -> Path:
-    name = "+".join(text.replace("==", "-").replace("[redis]", "") for text in requirements)
-    return _cache() / f"{name}-py{sys.version_info[0]}.{sys.version_info[1]}"
 
 
 def _cache() -> Path:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import http.client
-import json
 import shutil
 import sys
 import time
@@ -19,7 +18,7 @@ from snakepit._transport._methods import STATUS
 
 from bench_lib.cells import NODES, Cell
 from bench_lib.host import processes
-from bench_lib.systems.environments import wheels_of
+from bench_lib.systems.environments import python_with
 from bench_lib.systems.system import first_row
 from bench_lib.systems.talk import SCRIPTS
 
@@ -42,7 +41,6 @@ MANIFEST = """
 [project]
 name = "chat"
 version = "0"
-dependencies = {packages}
 
 [tool.snakepit]
 adapter = "bench_lib.programs.{module}"
@@ -154,12 +152,12 @@ class Project(Cluster):
         `python` has the Python package that belongs to the binary.
         """
         # An empty path keeps this process's own package from the workers.
-        variables = {"SNAKEPIT_PYTHON": python, "PYTHONPATH": "", "UV_OFFLINE": "1"}
+        super().__init__(binary, base_port, env={"SNAKEPIT_PYTHON": python, "PYTHONPATH": "", **env})
+        self.manifest, self.settings = MANIFEST.format(module=module), list(settings)
         if packages:
-            variables["UV_FIND_LINKS"] = str(wheels_of(*packages))
-        super().__init__(binary, base_port, env=variables | dict(env))
-        self.manifest = MANIFEST.format(module=module, packages=json.dumps(packages))
-        self.settings = settings
+            # Nodes can't install dependencies, because comparisons run without a network.
+            [installed] = python_with(*packages).parents[1].glob("lib/*/site-packages")
+            self.settings.append(f"env.PYTHONPATH={installed}")
 
     def start(self, folder: Path) -> None:
         """Start the nodes, and deploy the project, which waits for all workers."""

@@ -102,8 +102,9 @@ def test_a_local_cluster_divides_only_default_workers_of_new_pools(deployer: Dep
     with running(deployer, 2):
         assert is_divided()
         assert not is_divided("--set", "slots=100")
-        deployer.deploy(files, "--set", "slots=100")
-        assert not is_divided()
+        for setting in ("slots=100", "size=1"):
+            deployer.deploy(files, "--set", setting)
+            assert not is_divided()
 
 
 def test_one_node(deployer: Deployer, tmp_path: Path) -> None:

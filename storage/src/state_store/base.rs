@@ -310,7 +310,7 @@ impl BaseImport<'_> {
         self.loader.write()?;
         let db = &self.loader.db;
         db.load_dropped()?;
-        *write(db.cache()) = Default::default();
+        write(db.cache()).clear();
         *write(&self.state.shared.summary) = Arc::new(db.summary()?);
         self.state.restore_pins(&[])
     }

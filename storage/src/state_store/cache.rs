@@ -74,6 +74,12 @@ fn cached_bytes(key: &RowKey, row: Option<&Row>) -> Option<usize> {
 }
 
 impl RowCache {
+    /// Forget all rows, including those that readers are about to insert.
+    pub(super) fn clear(&mut self) {
+        self.partitions = BYTES_MAX.map(Partition::new);
+        self.writes += 1;
+    }
+
     /// Follow changes that were just stored.
     pub(super) fn write(&mut self, changes: Changes) {
         self.writes += 1;

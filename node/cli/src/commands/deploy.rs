@@ -1,6 +1,7 @@
 //! `snakepit deploy`: sends a project to the cluster.
 
-use std::net::SocketAddr;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 use serde_json::Value as Json;
@@ -65,19 +66,23 @@ fn check_protection(project: &mut Project, is_forced: bool) -> Result {
 
 /// If all nodes share this machine, give each its share of the workers. More would only compete for the processors.
 async fn divide_workers(client: &Client, project: &mut Project) -> Result {
-    let is_loopback = |text: &str| {
-        text.parse()
-            .is_ok_and(|it: SocketAddr| it.ip().is_loopback())
+    // A loopback address alone may be on another machine, whose processors are unknown here.
+    let listens_here = |text: &str| {
+        text.parse().is_ok_and(|address: SocketAddr| {
+            address.ip().is_loopback()
+                && TcpListener::bind(address).is_err_and(|it| it.kind() == ErrorKind::AddrInUse)
+        })
     };
     let members = client.status().await?.members;
-    if members.len() < 2 || !members.iter().all(|it| is_loopback(&it.peer_address)) {
+    if members.len() < 2 || !members.iter().all(|it| listens_here(&it.peer_address)) {
         return Ok(());
     }
-    // A pool that already has a worker per processor keeps them.
+    // Only a pool that was divided before, and so has more than the default slots, is divided again.
     let pools = client.list_pools().await?.value;
     let stored = pools.iter().find(|pool| pool.name == project.name);
     let stored = stored.and_then(|pool| pool.definition_json.parse::<Json>().ok());
-    if stored.is_some_and(|settings| settings.get("size").is_none()) {
+    let default_slots = project.settings.get("slots").and_then(Json::as_u64);
+    if stored.is_some_and(|it| it.get("size").is_none() || it["slots"].as_u64() <= default_slots) {
         return Ok(());
     }
     let (processors, nodes) = (

@@ -93,7 +93,8 @@ impl AppendService for SenderAppends {
     fn refuse(&self, append: &Append, refusal: AppendRefusal) -> AppendOutcome {
         let failure = match refusal {
             AppendRefusal::NoAttempt => Failure::Refused(refusal.to_string()),
-            AppendRefusal::TooManyBytes(_) => Failure::Exhausted(refusal.to_string(), None),
+            // The worker must resend it, because it may have the end of a step.
+            AppendRefusal::TooManyBytes(_) => Failure::Unavailable(refusal.to_string()),
         };
         let status = failure.into_status();
         if let Some(node) = self.node.upgrade() {

@@ -68,9 +68,8 @@ impl State {
             reads.confirm(call.session_id(), &result.used);
         }
         let is_atomic = worker.tools.spec(call.tool()).is_some_and(|it| it.atomic);
-        let is_first_call = is_atomic
-            && !result.not_begun
-            && worker.seen_sessions.insert(call.tool(), call.session_id());
+        let is_first_call =
+            !result.not_begun && worker.seen_sessions.insert(call.session_id()) && is_atomic;
         if running.cancelled {
             return self.end_cancelled(running.ticket);
         }

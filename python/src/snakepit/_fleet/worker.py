@@ -28,6 +28,7 @@ from snakepit._transport._wording import split_hint
 from snakepit.errors import Refused, SnakepitError, Unavailable
 from snakepit.worker import _host, _worker
 from snakepit.worker._calls._telemetry import Telemetry
+from snakepit.worker._connection._connection import NodeTooOld
 from snakepit.worker._connection._hello import hello
 from snakepit.worker._execution._instances import Instances
 from snakepit.worker._runtime import _code, _failure, _life
@@ -107,7 +108,8 @@ class FleetWorker:
     async def _serve(self, message: Hello) -> None:
         """Try the endpoints in turn, in an order of its own, so that the workers spread over the nodes."""
         targets = itertools.cycle(random.SystemRandom().sample(self._targets, len(self._targets)))
-        delay_s, problems = DELAY_MIN_S, set[str]()
+        # The targets whose failure is logged, and whether the log says that their node is too old.
+        delay_s, problems = DELAY_MIN_S, dict[str, bool]()
         while await self._streams.wait_for_room():
             target = next(targets)
             try:
@@ -120,11 +122,12 @@ class FleetWorker:
                     _failure.report(_explained(error))
                     self._streams.leave(_life.EXIT_WRONG)
                     return
-                if target not in problems:
+                is_old = isinstance(error, NodeTooOld)
+                if target not in problems or (is_old and not problems[target]):
                     logger.warning("cannot connect to %s, and will keep trying: %s", target, error)
                 elif len(problems) == len(self._targets):
                     delay_s = min(DELAY_MAX_S, 2 * delay_s)
-                problems.add(target)
+                problems[target] = is_old or problems.get(target, False)
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._streams.leaving.wait(), delay_s * random.uniform(0.5, 1.0))  # noqa: S311
 

@@ -16,6 +16,7 @@ from snakepit._transport._base_endpoints import NO_ENDPOINTS
 from snakepit._transport._channels import Tls
 from snakepit._transport._status import is_untrusted
 from snakepit.errors import Invalid, Refused, SnakepitError, Unavailable
+from snakepit.worker._connection._connection import NodeTooOld
 from snakepit.worker._execution._instances import Instances
 from snakepit.worker._host import Host
 from snakepit.worker._runtime._tool_loop import ToolLoop
@@ -150,7 +151,8 @@ class Offers:
             untrusted = next((error for error in errors if is_untrusted(error)), None)
             if untrusted is not None:
                 raise untrusted
-            if loop.time() >= deadline:
+            # The log says why it waits.
+            if loop.time() >= deadline and not any(isinstance(it, NodeTooOld) for it in errors):
                 reason = str(errors[0]) if errors else "no answer"
                 raise Unavailable(f"no node accepted the tools within {timeout_s:g} s: {reason}")
             await asyncio.sleep(0.02)

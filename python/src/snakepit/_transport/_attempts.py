@@ -198,6 +198,11 @@ class Attempts:
         """Whether another attempt has failed before."""
         return self._attempt > 0
 
+    @property
+    def maybe_done(self) -> bool:
+        """Whether an earlier attempt may have been carried out."""
+        return self._maybe_done
+
     def metadata(self, headers: Headers) -> Headers:
         """`headers`, and a mark if an earlier attempt may have been carried out."""
         return (*headers, (_methods.REPEAT, "yes")) if self._maybe_done else headers

@@ -28,7 +28,7 @@ fn run(bench: &mut Bench, tool: &str, sessions: std::ops::Range<u32>, duration_u
 #[test]
 fn only_an_atomic_tool_needs_no_affinity_and_only_while_it_is_quick() {
     let mut bench = bench();
-    assert!(!run(&mut bench, "echo", 0..50, QUICK_US));
+    assert!(!run(&mut bench, "echo", 50..100, QUICK_US));
     assert!(run(&mut bench, "add", 0..50, QUICK_US));
     assert!(!run(&mut bench, "add", 0..1, SLOW_US));
     assert!(run(&mut bench, "add", 0..50, QUICK_US));
@@ -44,6 +44,13 @@ fn a_tool_that_is_quick_only_with_a_warm_cache_keeps_its_worker() {
     assert!(bench.state.quick_wait("add", bench.now).is_some());
     // Only new sessions can show that the cache no longer matters.
     assert!(run(&mut bench, "add", 50..100, QUICK_US));
+}
+
+#[test]
+fn another_tool_may_have_warmed_the_cache() {
+    let mut bench = bench();
+    run(&mut bench, "echo", 0..50, SLOW_US);
+    assert!(!run(&mut bench, "add", 0..50, QUICK_US));
 }
 
 #[test]

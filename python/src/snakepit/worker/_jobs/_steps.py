@@ -23,6 +23,7 @@ from snakepit._tools._annotations import signature_of
 from snakepit._tools._callables import BOUND
 from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import close, close_async
+from snakepit._values._copying import SCALARS
 from snakepit._values._durations import to_count, to_ms
 from snakepit._values._known_secrets import is_secret
 from snakepit.errors import Exhausted, Invalid, Refused
@@ -34,7 +35,7 @@ from snakepit.worker._jobs._step_results import ASYNC_STREAM, STREAM, Part, stre
 from snakepit.worker._jobs._step_retries import Retries
 from snakepit.worker._jobs._step_shield import survive_siblings
 from snakepit.worker._jobs._step_timeouts import call_on_thread
-from snakepit.worker._jobs._step_values import SCALARS, StepValues
+from snakepit.worker._jobs._step_values import StepValues
 
 if TYPE_CHECKING:
     from snakepit.worker._calls._invocation import Invocation

@@ -126,8 +126,8 @@ class Appends:
         self._unsent.append(append)
         if self._is_closed:
             self.close()
-        elif self._frames is not None and self._is_alone():
-            self._write_unsent()
+        elif (frames := self._frames) is not None and self._is_alone():
+            self._write_frames(frames)
         elif not self._is_woken:
             self._is_woken = True
             # If the loop has ended, `close` has been called.
@@ -193,16 +193,18 @@ class Appends:
         self._write_unsent()
 
     def _write_unsent(self) -> None:
-        """Any thread may call this while the stream has frames. `attach` repeats what a broken one loses."""
-        while self._unsent and self._is_attached:
-            message = self._next_message()
-            if (frames := self._frames) is None:
-                self._outbox.send(message)
-            else:
-                with contextlib.suppress(OSError):
-                    frames.send(message)
+        if self._frames is not None:
+            self._write_frames(self._frames)
+        while self._is_attached and self._frames is None and (message := self._next_message()):
+            self._outbox.send(message)
 
-    def _next_message(self) -> FromWorker:
+    def _write_frames(self, frames: FrameStream) -> None:
+        """For any thread. `attach` repeats what a broken stream loses."""
+        while self._unsent and (message := self._next_message()):
+            with contextlib.suppress(OSError):
+                frames.send(message)
+
+    def _next_message(self) -> FromWorker | None:
         message = FromWorker()
         add = message.results.appends.add
         size = 0
@@ -221,5 +223,5 @@ class Appends:
                 for name, value in append.trace:
                     setattr(sent, name, value)
             if append.attempts is not None:
-                sent.is_resend = True
-        return message
+                sent.is_resend = append.attempts.maybe_done
+        return message if size else None

@@ -237,9 +237,11 @@ class Outbox:
 
         Returns False if the loop must write them, because the stream broke or there are other messages.
         """
-        if self._discarded or self._unacknowledged or self._items.is_busy:
-            return False
         items = self._pop_posted()
+        # In this order, because another thread can add a job's last items and then its result.
+        if self._discarded or self._unacknowledged or self._items.is_busy or Chunk in map(type, items):
+            self._posted.extendleft(reversed(items))
+            return False
         try:
             for message in self._messages(items):
                 send(message)

@@ -155,13 +155,14 @@ class Attempt:
         token = workflow_body.set(body)
         try:
             verdict = engine.run(lambda: self._call_function(engine, body))
-            journal.wait()
-        except Abort as abort:
-            verdict = abort.verdict
         finally:
             workflow_body.reset(token)
             steps.close()
             body.resources.close()
+        try:
+            journal.wait()
+        except Abort as abort:
+            verdict = abort.verdict
         if (
             verdict.state == "waiting"
             and min(body.result_waits, invocation.call.job.attempt) > _RESULT_WAITS_WARNING

@@ -273,8 +273,8 @@ class ClusterJournal:
             invocation = self._invocation
             entry.origin = [invocation.callbacks.session(invocation).caller, invocation.call.job.due_ms]
         if self._losses and entry.number:
-            losses = self._losses.copy()
-            if new := [it for it in losses if entry.number == 1 or it not in self._stored_losses]:
+            sent = self._stored_losses.union(*(it.losses for it, _ in self._unconfirmed_entries))
+            if new := [it for it in self._losses.copy() if entry.number == 1 or it not in sent]:
                 entry.losses = new
         if entry.outcome is not None and operation is not None:
             self.sources.add(entry, entry.outcome, operation)

@@ -37,8 +37,9 @@ def pay(path: str, name: str) -> None:
     charge(path, name, current_job().idempotency_key)
 "#;
 
-const MANIFEST: &str = "[project]\nname = \"shop\"\n[tool.snakepit]\nadapter = \"tools\"\n";
-const FLEET: [&str; 4] = ["-m", "snakepit.worker", "--project", "."];
+pub(super) const MANIFEST: &str =
+    "[project]\nname = \"shop\"\n[tool.snakepit]\nadapter = \"tools\"\n";
+pub(super) const FLEET: [&str; 4] = ["-m", "snakepit.worker", "--project", "."];
 const OFFER: [&str; 2] = [
     "-c",
     "import snakepit, tools; snakepit.serve([tools.pay], name='shop', timeout_s=60).serve_forever()",

@@ -1,10 +1,14 @@
 //! Workflows that stay open while their nodes and workers change releases.
 
+use std::fs::{self, File};
+use std::process::Command;
+
 use serde_json::json;
 use snakepit_client::{ClientError, Job, JobId, JobRequest};
 use snakepit_cluster_tests::tools::{Lines, WORKERS};
-use snakepit_cluster_tests::{Cluster, Spec, eventually};
+use snakepit_cluster_tests::{Cluster, Spec, eventually, within};
 
+use super::safe_defaults::{FLEET, MANIFEST, Worker, start_previous, upgrade};
 use super::{Release, install, lead, own_pool, verify_log, wait_for_highest_version};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,6 +91,53 @@ async fn open_workflows_and_their_questions_continue() {
         "{own_answer:?}"
     );
     verify_log(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a build of the previous release: run `scripts/test mixed_releases`"]
+async fn a_fleet_with_workflows_waits_for_an_upgraded_node() {
+    const TOOLS: &str = "
+from snakepit import step, workflow
+
+@workflow
+def flow() -> int:
+    return step(lambda: 0, name='zero')()
+";
+    let mut cluster = start_previous(Spec::nodes(1).encrypted()).await;
+    let (user, _) = cluster.succeed(&["user", "add", "shop", "--role", "worker"]);
+    cluster.succeed(&["pool", "add", "shop", "--set", "served_by=shop"]);
+    let project = tempfile::tempdir().unwrap();
+    fs::write(project.path().join("tools.py"), TOOLS).unwrap();
+    fs::write(project.path().join("pyproject.toml"), MANIFEST).unwrap();
+    let log = project.path().join("worker.log");
+    let mut command = Command::new(Release::current().python);
+    command
+        .args(FLEET)
+        .current_dir(project.path())
+        .env(
+            "SNAKEPIT_ENDPOINTS",
+            user["connection_string"].as_str().unwrap(),
+        )
+        .env_remove("PYTHONPATH")
+        .stderr(File::create(&log).unwrap());
+    let _worker = Worker(command.spawn().unwrap());
+    let request = JobRequest {
+        tool: "flow".into(),
+        session: "s".into(),
+        pool: "shop".into(),
+        ..JobRequest::default()
+    };
+    let id = cluster.client().submit_job(request).await.unwrap();
+    within(WORKERS, "the worker says why it waits", async || {
+        let text = fs::read_to_string(&log).unwrap();
+        text.contains("upgrade the node").then_some(()).ok_or(text)
+    })
+    .await;
+
+    upgrade(&mut cluster, 1).await;
+    let client = cluster.client();
+    let job = client.wait_for_job(&id, Some(WORKERS)).await.unwrap();
+    assert_eq!((&*job.state, job.attempt), ("succeeded", 1), "{job:?}");
 }
 
 async fn ask_without_submitter(cluster: &Cluster, id: &JobId) {

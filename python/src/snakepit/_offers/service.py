@@ -195,7 +195,8 @@ def serve(
 
     Returns once every node has been tried and at least one has accepted the tools. Raises Invalid if there
     are no tools, and Refused if a node rejects them. Raises Unavailable if no node responds within
-    `timeout_s`, or if a node's key doesn't match the connection string.
+    `timeout_s`, or if a node's key doesn't match the connection string. If the nodes are too old for the
+    tools' workflows, it logs that and waits for their upgrade.
     """
     offers = _offers(tools, endpoints, name=name, slots=slots, typed=typed_results, principal=principal)
     return Service(offers, name, timeout_s)

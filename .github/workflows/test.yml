@@ -25,7 +25,7 @@ jobs:
       - uses: actions/checkout@v7
         with:
           path: with space
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - run: scripts/demo && scripts/test
         working-directory: with space
 
@@ -49,7 +49,7 @@ jobs:
           python-version: "3.11"
       # It downloads nextest, cargo-deny and actionlint.
       - uses: mamba-org/setup-micromamba@v3
-      - run: rustup default 1.95 && rustup component add clippy rustfmt
+      - run: rustup default 1.100 && rustup component add clippy rustfmt
       - uses: actions/cache@v5
         with:
           path: |

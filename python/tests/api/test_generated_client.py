@@ -31,7 +31,7 @@ def test_a_generated_python_client_has_the_models_of_the_tools(tmp_path):
 
 @needs_nodes
 def test_the_forms_of_swagger_ui_and_axios_arrive_as_they_were_filled_in():
-    modules = packages.npm("swagger-client@3.37.3", "axios@1.23.0") / "node_modules"
+    modules = packages.npm("swagger-client@3.39.0", "axios@1.23.0") / "node_modules"
     with local_cluster(adapter="tests.api.shop_tools", workers=1) as cluster:
         command = [packages.node(), Path(__file__).with_name("form_clients.cjs"), Api.of(cluster).url]
         results = json.loads(subprocess.check_output(command, env=os.environ | {"NODE_PATH": str(modules)}))

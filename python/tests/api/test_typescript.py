@@ -19,10 +19,10 @@ from tests.support.waiting import wait_until
 PAGE = "docs/guides/languages.md"
 PACKAGES = (
     "openapi-fetch@0.17.0",
-    "eventsource-parser@4.1.3",
+    "eventsource-parser@4.1.5",
     "openapi-typescript@7.13.0",
     "typescript@5.9.3",
-    "@types/node@22.20.8",
+    "@types/node@26.6.13",
 )
 
 

@@ -112,7 +112,7 @@ def test_callers_neither_charge_twice_nor_hang(callers, examples, grpcurl, tmp_p
     (tmp_path / "node_modules").symlink_to(packages.npm(*PACKAGES) / "node_modules")
     helper = (ROOT / "python/examples/cluster.mts").read_text()
     (tmp_path / "cluster.mts").write_text(callers.with_ports(helper))
-    node = [str(packages.node()), "--experimental-strip-types", "--no-warnings"]
+    node = [str(packages.node())]
     cluster = callers.cluster
 
     def start(name: str, tool: str = "charge") -> list[str]:

@@ -21,8 +21,7 @@ LOCKS = _ROOT / "python/locks"
 UV = ("bash", "-c", '. "$0"; use_pip_settings; exec "$venv/bin/uv" "$@"', str(_ROOT / "scripts/lib.sh"))
 _CACHE = _ROOT / "target" / "mcp-clients"
 _JAVASCRIPT = ("@modelcontextprotocol/conformance@0.2.0-alpha.12", "@modelcontextprotocol/sdk@1.32.3")
-# The conformance suite does not start with an older release.
-_NODE_MAJOR = 22
+_NODE_MAJOR = 26
 
 
 @functools.cache
@@ -33,7 +32,7 @@ def node() -> Path:
         if int(version.removeprefix("v").partition(".")[0]) >= _NODE_MAJOR:
             return Path(installed)
     package = f"node-linux-{'arm64' if platform.machine() == 'aarch64' else 'x64'}"
-    return npm(f"{package}@{_NODE_MAJOR}.24.0") / "node_modules" / package / "bin/node"
+    return npm(f"{package}@{_NODE_MAJOR}.15.1") / "node_modules" / package / "bin/node"
 
 
 def javascript() -> Path:

@@ -1,5 +1,6 @@
 //! Merges settings from the file, the environment and flags, and remembers each value's source for error messages.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -179,10 +180,11 @@ fn default_value(path: &str) -> Option<Value> {
 impl From<figment::Error> for ConfigError {
     fn from(error: figment::Error) -> Self {
         let path = error.path.join(".");
-        let source = error.metadata.unwrap_or_default().name;
-        let problem = match error.kind {
+        let origins = error.origins().iter().map(|it| &*it.metadata.name);
+        let source = Vec::from_iter(BTreeSet::from_iter(origins)).join(" or ");
+        let problem = match &error.kind {
             Kind::UnknownField(name, known) => {
-                let distance = |known: &&&str| strsim::levenshtein(known, &name);
+                let distance = |known: &&&str| strsim::levenshtein(known, name);
                 let hint = match known.iter().min_by_key(distance) {
                     Some(similar) if distance(&similar) * 2 < name.len() => {
                         format!("did you mean {similar}?")

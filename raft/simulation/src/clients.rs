@@ -192,7 +192,7 @@ pub fn start(world: &World) -> Clients {
         spawn(async move {
             let decrement = |count: u64| count.checked_sub(1);
             while let Ok(count) =
-                remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement)
+                remaining.try_update(Ordering::Relaxed, Ordering::Relaxed, decrement)
             {
                 run_operation(&world, number, count).await;
                 world.pause(PAUSE).await;

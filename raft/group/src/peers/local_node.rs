@@ -163,7 +163,7 @@ impl SharedTrust {
         let wrong = Trust::Wrong as u8;
         let _ = self
             .0
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |current| {
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |current| {
                 (current != wrong).then_some(trust as u8)
             });
     }

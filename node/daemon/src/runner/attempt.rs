@@ -196,7 +196,7 @@ impl JobExecutor {
     ) -> Infallible {
         let row = &attempt.job.row;
         if !is_workflow(reservation.provider()) {
-            return std::future::pending().await;
+            std::future::pending::<Infallible>().await;
         }
         let replica = &self.replica;
         let is_stopped = || {

@@ -41,6 +41,7 @@ _BACKOFF_MAX_S: Final = 0.128
 
 # Versions per page of a history.
 HISTORY_PAGE: Final = 100
+_HISTORY_PAGE_MAX: Final = 1000
 
 
 def variable(scope: Scope, name: str, *, bypass_cache: bool = False) -> Steps[Variable]:
@@ -253,19 +254,24 @@ def conflict_delays() -> Iterator[float]:
         longest = min(2 * longest, _BACKOFF_MAX_S)
 
 
-def history(scope: Scope, name: str, *, limit: int | None, before: int) -> Call[Page[Version]]:
-    """The versions of a variable, newest first."""
-    page_size = HISTORY_PAGE if limit is None else min(limit, HISTORY_PAGE)
+def history(
+    scope: Scope, name: str, *, limit: int | None, before: int, page_max: int = HISTORY_PAGE
+) -> Call[Page[Version]]:
+    """The versions of a variable, newest first. Most readers stop early, so only later pages are large."""
+    page_size = page_max if limit is None else min(limit, page_max)
     request = pb.GetVariableHistoryRequest(
         session_id=scope.id, variable_identifier=name, limit=page_size, before_version=before
     )
+    # A workflow's journal has recorded the size of each page.
+    next_page_max = _HISTORY_PAGE_MAX if workflow_body.get() is None else page_max
 
     def read(response: pb.GetVariableHistoryResponse) -> Page[Version]:
         items = [decode_version(entry, scope.codec) for entry in response.entries[:limit]]
         remaining = None if limit is None else limit - len(items)
         token = response.next_before_version
-        has_more = bool(token) and remaining != 0
-        return Page(items, history(scope, name, limit=remaining, before=token) if has_more else None)
+        if not token or remaining == 0:
+            return Page(items, None)
+        return Page(items, history(scope, name, limit=remaining, before=token, page_max=next_page_max))
 
     return scope.call(_methods.GET_VARIABLE_HISTORY, request, read)
 

@@ -17,8 +17,8 @@ from snakepit._proto.session_v1_pb2 import JobUpdate, StreamJobRequest
 from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ToolChunk
 from snakepit._transport import _aio_connections
 from snakepit._transport._aio_endpoints import AsyncEndpoints
-from snakepit._transport._http2.aio_stream import WINDOW_BYTES, StreamCall
-from snakepit._transport._http2.call import Call
+from snakepit._transport._http2.aio_stream import StreamCall
+from snakepit._transport._http2.call import WINDOW_BYTES, Call
 from snakepit._transport._http2.failure import Failure
 from snakepit._transport._methods import EXECUTE_STREAMING_TOOL, LIST_TOOLS, STREAM_JOB
 from tests.support.waiting import WAIT_S

@@ -54,6 +54,11 @@ def _replacement(endpoints: Any) -> Any:
 class _Interceptable:
     """Works for sync and async connections, because it only passes on what they return."""
 
+    @property
+    def may_overlap(self) -> bool:
+        real: Any = super()
+        return bool(real.may_overlap) and _replacement(self) is None
+
     def unary(self, *request: Any, **options: Any) -> Any:
         target: Any = _replacement(self) or super()
         return target.unary(*request, **options)

@@ -17,7 +17,7 @@ from snakepit._transport._methods import A, Metadata, Method, Q
 from snakepit._values._codec import Codec
 from snakepit._values._forms import MisfitError, form
 from snakepit._values._literals import Consistency
-from snakepit.errors import Invalid
+from snakepit.errors import Invalid, SnakepitError
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -50,8 +50,31 @@ class Pause:
     seconds: float
 
 
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """Calls that may be sent at the same time. Its result is a list of their results and errors."""
+
+    calls: list[Call[Any]]
+
+    @property
+    def requests(self) -> list[tuple[Method[Any, Any], Any]]:
+        """The method and the request of each call."""
+        return [(call.method, call.request) for call in self.calls]
+
+    def read(self, responses: list[Any]) -> list[Any]:
+        """Convert the responses, and keep the errors among them."""
+        results = []
+        for call, response in zip(self.calls, responses, strict=True):
+            try:
+                results.append(response if isinstance(response, SnakepitError) else call.read(response))
+            except SnakepitError as error:
+                results.append(error)
+        return results
+
+
+Step = Call[Any] | Batch | Apply | Pause
 # Several calls: yields each step, receives its result or error, and returns the final result.
-Steps = Generator[Call[Any] | Apply | Pause, Any, R]
+Steps = Generator[Step, Any, R]
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,8 +12,10 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, TypeVar
 
 from snakepit._client._lists import Pages
-from snakepit._client._scope import Apply, Call, Page, Pause, Steps
+from snakepit._client._scope import Batch, Call, Page, Pause, Step, Steps
 from snakepit._client._traces import shorten
+from snakepit._transport._aio_endpoints import AsyncEndpoints
+from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._methods import AsyncTransport, Transport
 from snakepit.errors import SnakepitError
 
@@ -69,10 +71,17 @@ class Sender:
         """The items of a list, read in pages while the caller iterates. `convert` completes each one."""
         return Pages(call, self.send, None if convert is None else lambda item: self.run(convert(item)))
 
-    def _do(self, step: Call[Any] | Apply | Pause) -> Any:
+    def _do(self, step: Step) -> Any:
         if isinstance(step, Call):
             return self.send(step)
+        if isinstance(step, Batch):
+            return self._send_batch(step)
         return time.sleep(step.seconds) if isinstance(step, Pause) else step.function(step.argument)
+
+    def _send_batch(self, batch: Batch) -> list[Any]:
+        if len(batch.calls) > 1 and isinstance(self.transport, Endpoints) and self.transport.may_overlap:
+            return batch.read(self.transport.unary_each(batch.requests, timeout_s=self.timeout_s))
+        return [self.run(_outcome(call)) for call in batch.calls]
 
 
 class AsyncSender:
@@ -133,13 +142,28 @@ class AsyncSender:
             shorten(error)
             raise
 
-    async def _do(self, step: Call[Any] | Apply | Pause) -> Any:
+    async def _do(self, step: Step) -> Any:
         if isinstance(step, Call):
             return await self.send(step)
+        if isinstance(step, Batch):
+            return await self._send_batch(step)
         if isinstance(step, Pause):
             return await asyncio.sleep(step.seconds)
         done = step.function(step.argument)
         return await done if inspect.isawaitable(done) else done
+
+    async def _send_batch(self, batch: Batch) -> list[Any]:
+        if len(batch.calls) > 1 and isinstance(self.transport, AsyncEndpoints) and self.transport.may_overlap:
+            return batch.read(await self.transport.unary_each(batch.requests, timeout_s=self.timeout_s))
+        return [await self.run(_outcome(call)) for call in batch.calls]
+
+
+def _outcome(call: Call[R]) -> Steps[R | SnakepitError]:
+    try:
+        result: R = yield call
+    except SnakepitError as error:
+        return error
+    return result
 
 
 def _finalize(owner: T, function: Callable[[], None]) -> weakref.finalize[[], T]:

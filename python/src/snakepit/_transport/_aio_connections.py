@@ -14,12 +14,20 @@ import grpc.aio
 from snakepit._proto.cluster_v1_pb2 import ListToolsRequest, ListToolsResponse
 from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest
 from snakepit._transport import _methods
-from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S, request_headers
-from snakepit._transport._base_endpoints import BaseEndpoints, BaseStream, log_index, stub_of
+from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S, Attempts, request_headers
+from snakepit._transport._base_endpoints import (
+    BaseEndpoints,
+    BaseStream,
+    Pending,
+    is_small_call_or_job,
+    log_index,
+    stub_of,
+)
 from snakepit._transport._channels import LARGE_BYTES, Tls, open_async_channel
 from snakepit._transport._deferred_call import DeferredCall
 from snakepit._transport._http2.aio_channel import AsyncChannel, call_in_loop
-from snakepit._transport._http2.aio_stream import WINDOW_BYTES, StreamCall
+from snakepit._transport._http2.aio_stream import StreamCall
+from snakepit._transport._http2.call import WINDOW_BYTES
 from snakepit._transport._http2.dialer import can_dial
 from snakepit._transport._http2.failure import Failure
 from snakepit._transport._methods import A, Headers, Metadata, Method, Q
@@ -112,13 +120,33 @@ class AsyncConnections(BaseEndpoints):
         self._histories.read(await call.initial_metadata())
         return response
 
+    async def _send_each(self, target: str, requests: Sequence[Pending]) -> list[Any]:
+        """One attempt of each request. Returns their responses and grpc.RpcErrors."""
+
+        async def send(
+            method: Method[Q, A], request: Q, headers: Headers, attempts: Attempts
+        ) -> A | grpc.RpcError:
+            try:
+                return await self._send(
+                    target,
+                    method,
+                    request,
+                    attempts.timeout_s(),
+                    attempts.metadata(headers),
+                    last_deadline=attempts.deadline,
+                    is_patient=attempts.is_patient,
+                )
+            except grpc.RpcError as error:
+                return error
+
+        return await asyncio.gather(*(send(*each) for each in requests))
+
     def _streamer(self, target: str, method: Method[Q, A], request: Q) -> Callable[..., Any]:
         """Jobs use `_http2`, which is faster, but can't answer pings while the program blocks its loop.
 
         The node then closes the connection. Only the stream of a job can always continue after that.
         """
-        may_be_job = isinstance(request, ExecuteToolRequest) or method.path == _methods.STREAM_JOB.path
-        if not may_be_job or request.ByteSize() >= LARGE_BYTES or self._wants_grpcio or not can_dial(target):
+        if not is_small_call_or_job(method, request) or self._wants_grpcio or not can_dial(target):
             return super()._streamer(target, method, request)
         channels = self._channels.get(asyncio.get_running_loop()) or self._add_loop()
         if (channel := channels.streams.get(target)) is None:

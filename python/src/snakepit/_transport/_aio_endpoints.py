@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import grpc
 
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._transport import _attempts, _methods, _status
-from snakepit._transport._absence import absence_of
 from snakepit._transport._aio_connections import AsyncConnections
-from snakepit._transport._attempts import Attempts
+from snakepit._transport._base_endpoints import Pending
 from snakepit._transport._methods import A, Metadata, Method, Q
 from snakepit._transport._nodes import ASK_TIMEOUT_S
 from snakepit.errors import SnakepitError
@@ -36,22 +36,7 @@ class AsyncEndpoints(AsyncConnections):
         Raises the last error, preferring a node's to a failure to connect. `maybe_done` covers all attempts.
         """
         headers = self._headers(method, request, metadata, request_id)
-        may_wait = self._has_answered or timeout_s is not None or self._timeout_s is not None
-        attempts = Attempts(
-            self._targets,
-            self._begin(),
-            _attempts.budget_s(method, timeout_s, self._timeout_s),
-            deduplicated=method.deduplicated,
-            repeatable=method.repeatable,
-            runs_tool=method.runs_tool,
-            waits=method.waits,
-            is_bound=not self._is_of_client,
-            final_reasons=method.final_reasons,
-            absence=absence_of(self._targets, may_wait=may_wait, is_named=self._is_named),
-            add_targets=self._nodes.add_named,
-            more_time_s=more_time_s,
-            request=request,
-        )
+        attempts = self._attempts_of(method, request, timeout_s, more_time_s)
         while True:
             try:
                 response = await self._send(
@@ -66,13 +51,44 @@ class AsyncEndpoints(AsyncConnections):
             except grpc.RpcError as error:
                 await asyncio.sleep(attempts.delay_after(error))
             else:
-                self._has_answered = True
-                self._nodes.mark_alive(attempts.target)
-                if not self._spread:
-                    self._first = attempts.index
+                self._note_answer(attempts)
                 if self._nodes.should_ask(is_failover=attempts.is_failover):
                     await self._discover_nodes(attempts.target)
                 return response
+
+    async def unary_each(
+        self, requests: Sequence[tuple[Method[Any, Any], Any]], *, timeout_s: float | None = None
+    ) -> list[Any]:
+        """`unary` for independent requests, sent at once. Returns their responses or errors."""
+        results: list[Any] = [None] * len(requests)
+        pending = {
+            number: Pending(
+                method,
+                request,
+                self._headers(method, request, (), ""),
+                self._attempts_of(method, request, timeout_s),
+            )
+            for number, (method, request) in enumerate(requests)
+        }
+        while pending:
+            sent, pending, delay_s = pending, {}, 0.0
+            first = next(iter(sent.values())).attempts
+            for each in sent.values():
+                each.attempts.index = first.index
+            outcomes = await self._send_each(first.target, list(sent.values()))
+            for (number, each), outcome in zip(sent.items(), outcomes, strict=True):
+                if not isinstance(outcome, grpc.RpcError):
+                    results[number] = outcome
+                    self._note_answer(each.attempts)
+                    continue
+                try:
+                    delay_s = max(delay_s, each.attempts.delay_after(outcome))
+                    pending[number] = each
+                except SnakepitError as error:
+                    results[number] = error
+            if pending:
+                await asyncio.sleep(delay_s)
+        return results
 
     async def unary_all(
         self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None

@@ -7,14 +7,15 @@ import math
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import grpc
 
 from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ToolChunk
 from snakepit._running import current, has_safe_defaults, workflow_body
 from snakepit._transport import _attempts, _methods, _status, _trace_context
-from snakepit._transport._absence import DefaultTargets
+from snakepit._transport._absence import DefaultTargets, absence_of
+from snakepit._transport._attempts import Attempts
 from snakepit._transport._channels import LARGE_BYTES, MESSAGE_BYTES_MAX, Tls, token_header, wants_grpcio
 from snakepit._transport._histories import Histories
 from snakepit._transport._methods import A, Headers, Metadata, Method, Q
@@ -37,12 +38,22 @@ _RESUMABLE_PATHS: Final = frozenset(
 S = TypeVar("S", bound="BaseStream")
 
 
+class Pending(NamedTuple):
+    """One of several requests that are sent together."""
+
+    method: Method[Any, Any]
+    request: Any
+    headers: Headers
+    attempts: Attempts
+
+
 class BaseEndpoints(ABC):
     """Chooses the node of each request.
 
     A call goes to the nodes in turn until one accepts it, always with the same request id. With `spread`,
     successive calls begin at successive nodes, otherwise at the node that answered last. Calls with one
-    response use `_http2`, and so do the async streams of jobs. Other streams use grpcio.
+    response use `_http2`, and so do the streams of jobs and the blocking streams of tools.
+    Other streams use grpcio.
     """
 
     def __init__(
@@ -84,6 +95,14 @@ class BaseEndpoints(ABC):
         """The number of nodes."""
         return len(self._targets)
 
+    @property
+    def may_overlap(self) -> bool:
+        """Whether independent requests should be sent at the same time, because a real node answers them.
+
+        The in-memory node gets them in order, so that tests are deterministic.
+        """
+        return self._has_answered
+
     def budget_s(self, method: Method[Any, Any], timeout_s: float | None) -> float:
         """The time limit of a request: `timeout_s`, or the default if None. It may be infinite for tools."""
         return _attempts.budget_s(method, timeout_s, self._timeout_s)
@@ -108,6 +127,36 @@ class BaseEndpoints(ABC):
             return headers
         names = (_trace_context.PARENT, _trace_context.STATE)
         return (*(header for header in headers if header[0] not in names), *trace)
+
+    def _attempts_of(
+        self,
+        method: Method[Q, A],
+        request: Q,
+        timeout_s: float | None,
+        more_time_s: Callable[[], float] | None = None,
+    ) -> Attempts:
+        may_wait = self._has_answered or timeout_s is not None or self._timeout_s is not None
+        return Attempts(
+            self._targets,
+            self._begin(),
+            _attempts.budget_s(method, timeout_s, self._timeout_s),
+            deduplicated=method.deduplicated,
+            repeatable=method.repeatable,
+            runs_tool=method.runs_tool,
+            waits=method.waits,
+            is_bound=not self._is_of_client,
+            final_reasons=method.final_reasons,
+            absence=absence_of(self._targets, may_wait=may_wait, is_named=self._is_named),
+            add_targets=self._nodes.add_named,
+            more_time_s=more_time_s,
+            request=request,
+        )
+
+    def _note_answer(self, attempts: Attempts) -> None:
+        self._has_answered = True
+        self._nodes.mark_alive(attempts.target)
+        if not self._spread:
+            self._first = attempts.index
 
     def _open_stream(
         self,
@@ -169,6 +218,12 @@ class BaseEndpoints(ABC):
         self, target: str, method: Method[Q, A], *, streamed: bool = False, is_patient: bool = False
     ) -> Callable[..., Any]:
         """The function of grpcio that sends this method to this node."""
+
+
+def is_small_call_or_job(method: Method[Q, A], request: Q) -> bool:
+    """Whether a request opens the stream of a tool or a job, and needs no extra time on a slow link."""
+    is_call_or_job = isinstance(request, ExecuteToolRequest) or method.path == _methods.STREAM_JOB.path
+    return is_call_or_job and request.ByteSize() < LARGE_BYTES
 
 
 def stub_of(channel: Any, method: Method[Q, A], *, streamed: bool) -> Any:

@@ -12,10 +12,20 @@ from typing import Any, Generic, Self
 import grpc
 
 from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S
-from snakepit._transport._base_endpoints import BaseEndpoints, BaseStream, log_index, stub_of
+from snakepit._transport._base_endpoints import (
+    BaseEndpoints,
+    BaseStream,
+    Pending,
+    is_small_call_or_job,
+    log_index,
+    stub_of,
+)
 from snakepit._transport._channels import LARGE_BYTES, Tls, open_channel
+from snakepit._transport._http2.call import WINDOW_BYTES
 from snakepit._transport._http2.channel import Channel
 from snakepit._transport._http2.dialer import can_dial
+from snakepit._transport._http2.failure import Failure, NotBegun
+from snakepit._transport._http2.stream import StreamCall
 from snakepit._transport._methods import A, Headers, Metadata, Method, Q
 from snakepit._transport._tool_frames import FrameChannel
 from snakepit.errors import Invalid
@@ -38,6 +48,7 @@ class Connections(BaseEndpoints):
         super().__init__(targets, tls, **options)
         self._frames = None if self._wants_grpcio else frames
         self._http2: dict[str, Channel] = {}
+        self._streams: dict[str, Channel] = {}
         self._channels: dict[tuple[str, bool], grpc.Channel] = {}
         self._callables: dict[tuple[str, str, bool], Callable[..., Any]] = {}
 
@@ -45,6 +56,11 @@ class Connections(BaseEndpoints):
     def frames(self) -> FrameChannel | None:
         """The channel for small calls, if they use one."""
         return self._frames
+
+    @property
+    def may_overlap(self) -> bool:
+        """Only `_http2` sends several calls from one thread."""
+        return super().may_overlap and not self._wants_grpcio and all(map(can_dial, self._targets))
 
     def stream(
         self,
@@ -68,8 +84,13 @@ class Connections(BaseEndpoints):
         self._watchdog.close()
         with self._lock:
             self._closed = True
-            channels: list[Channel | grpc.Channel] = [*self._http2.values(), *self._channels.values()]
+            channels: list[Channel | grpc.Channel] = [
+                *self._http2.values(),
+                *self._streams.values(),
+                *self._channels.values(),
+            ]
             self._http2.clear()
+            self._streams.clear()
             self._channels.clear()
             self._callables.clear()
         if self._frames is not None:
@@ -93,7 +114,7 @@ class Connections(BaseEndpoints):
             framed = self._frames.call(method, request, timeout_s, headers, last_deadline)
             if framed is not None:
                 return framed
-        channel = self._http2.get(target) or self._open_http2(target)
+        channel = self._http2.get(target) or self._open_http2(target, self._http2)
         headers += self._histories.headers
         wait = None if channel is None or is_patient else self._watchdog.begin(target, channel.abandon)
         response: A
@@ -115,14 +136,56 @@ class Connections(BaseEndpoints):
         self._histories.read(call.initial_metadata())
         return response
 
-    def _open_http2(self, target: str) -> Channel | None:
+    def _send_each(self, target: str, requests: Sequence[Pending]) -> list[Any]:
+        """One attempt of each request, on one connection. Returns their responses and grpc.RpcErrors."""
+        channel = self._http2.get(target) or self._open_http2(target, self._http2)
+        if channel is None:
+            return [NotBegun(f"{target} is not a valid address")] * len(requests)
+        is_patient = any(each.attempts.is_patient for each in requests)
+        wait = None if is_patient else self._watchdog.begin(target, channel.abandon)
+        try:
+            calls = [
+                channel.prepare(
+                    method,
+                    request,
+                    attempts.timeout_s(),
+                    attempts.metadata(headers) + self._histories.headers,
+                    last_deadline=attempts.deadline,
+                    is_patient=is_patient,
+                )
+                for method, request, headers, attempts in requests
+            ]
+            channel.run(calls)
+        except Failure as error:
+            # Nothing was sent.
+            return [error] * len(requests)
+        finally:
+            self._watchdog.end(wait)
+        outcomes = []
+        for call, each in zip(calls, requests, strict=True):
+            try:
+                outcomes.append(channel.response(call, each.method))
+            except Failure as error:
+                self._histories.read_error(error)
+                outcomes.append(error)
+        return outcomes
+
+    def _streamer(self, target: str, method: Method[Q, A], request: Q) -> Callable[..., Any]:
+        """Tools and jobs use `_http2`, because grpcio hands each response from one thread to another."""
+        if is_small_call_or_job(method, request):
+            channel = self._streams.get(target) or self._open_http2(target, self._streams, WINDOW_BYTES)
+            if channel is not None and not channel.is_full:
+                return functools.partial(StreamCall, channel, method)
+        return super()._streamer(target, method, request)
+
+    def _open_http2(self, target: str, channels: dict[str, Channel], window_bytes: int = 0) -> Channel | None:
         if self._wants_grpcio or not can_dial(target):
             return None
         with self._lock:
             if self._closed:
                 raise Invalid("the client is closed")
-            channel = Channel(target, self._tls, self._message_bytes_max, self._histories)
-            return self._http2.setdefault(target, channel)
+            channel = Channel(target, self._tls, self._message_bytes_max, self._histories, window_bytes)
+            return channels.setdefault(target, channel)
 
     def _callable(
         self, target: str, method: Method[Q, A], *, streamed: bool = False, is_patient: bool = False

@@ -7,9 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from grpc import StatusCode
-
-from snakepit._transport._http2.failure import Failure, too_late
+from snakepit._transport._http2.failure import cancelled, too_late
 from snakepit._transport._methods import Headers
 
 
@@ -38,7 +36,7 @@ class DeferredCall:
             # Cancelling this wait doesn't cancel the lookup, which other calls share.
             done, _ = await asyncio.wait([self._lookup], timeout=self._remaining_s())
             if self._is_cancelled:
-                raise Failure(StatusCode.CANCELLED, "the request was cancelled")
+                raise cancelled()
             if not done:
                 raise too_late()
         # Another reader may have sent it during the wait.

@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from datetime import datetime
+from itertools import compress, groupby
 from typing import Final, Literal
 
+from snakepit._client._concurrent import concurrently
 from snakepit._client._ops import jobs
 from snakepit._client._ops.jobs import OPEN, STATES, Address, JobStatus
 from snakepit._client._ops.log import filter_ms
 from snakepit._client._ops.retries import RISKY_CHILD, RetriedJobs, Retry, refusal
 from snakepit._client._scope import Call, Page, Scope, Steps, all_items
 from snakepit._proto import session_v1_pb2 as pb
+from snakepit._running import workflow_body
 from snakepit._transport import _methods
 from snakepit.errors import Invalid, NotFound, SnakepitError, Unavailable, Unknown
 
 Action = Literal["retry", "cancel", "stop"]
+# By job id: the ids of the jobs that it waits for.
+Awaited = Mapping[str, list[str]]
 
 # The states to which each action applies. The first one is its default.
 _RETRY_STATES: Final = ("failed", "cancelled", "blocked", "waiting")
@@ -74,9 +80,7 @@ def list_jobs(
 
 def retry_all(scope: Scope, filters: Filters, retry: Retry, *, dry_run: bool) -> Steps[RetriedJobs]:
     """Retry the matching jobs, and report their risks."""
-    result = RetriedJobs()
-    result.skipped = []
-    result.risks = {}
+    messages: dict[str, list[str]] = {}
     refusals: dict[str, SnakepitError] = {}
     selected = yield from _select(scope, "retry", filters, retry.from_step)
     # A forced retry gets to the selected children first, so they won't stop their parents.
@@ -87,16 +91,18 @@ def retry_all(scope: Scope, filters: Filters, retry: Retry, *, dry_run: bool) ->
         risks = yield from retry.risks(address, job.position)
         risks = [risk for risk in risks if risk.kind != RISKY_CHILD or risk.job not in earlier]
         if risks:
-            result.risks[job.id] = [risk.message for risk in risks]
+            messages[job.id] = [risk.message for risk in risks]
         if error := refusal(job.id, risks, force=retry.is_forced):
-            result.skipped.append(job)
             refusals[job.id] = error
             return False
         return dry_run or bool((yield retry.send(address, job.position)))
 
-    result.extend((yield from _change_all(scope, "retry", selected, change, dry_run=dry_run)))
+    selected, awaited = yield from _sort(scope, "retry", selected)
+    result = RetriedJobs((yield from _change_all("retry", selected, awaited, change, dry_run=dry_run)))
+    result.skipped = [job for job in selected if job.id in refusals]
+    result.risks = {job.id: messages[job.id] for job in selected if job.id in messages}
     if refusals and not (retry.skip_risky or dry_run):
-        summary = _summary(refusals, len(result), len(selected))
+        summary = _summary(refusals, len(result), selected)
         summary.add_note("To accept that risky jobs are skipped, pass skip_risky=True.")
         raise summary
     return result
@@ -110,46 +116,92 @@ def end_all(scope: Scope, action: Action, filters: Filters, *, dry_run: bool) ->
         return dry_run or bool((yield request(jobs.address(scope, job.id), job.position)))
 
     selected = yield from _select(scope, action, filters, "")
-    return (yield from _change_all(scope, action, selected, change, dry_run=dry_run))
+    selected, awaited = yield from _sort(scope, action, selected)
+    return (yield from _change_all(action, selected, awaited, change, dry_run=dry_run))
 
 
-def _change_all(
-    scope: Scope,
-    action: Action,
-    selected: list[JobStatus],
-    change: Callable[[JobStatus], Steps[bool]],
-    *,
-    dry_run: bool,
-) -> Steps[list[JobStatus]]:
-    """Change jobs in the order of `snakepit job retry --all` and its siblings."""
-    awaited = {}
-    for job in selected:
-        # Ready and running jobs end after all waiting ones, so their dependencies don't matter.
-        if action == "retry" or job.state == "waiting":
-            awaited[job.id] = yield from _dependencies(jobs.address(scope, job.id))
+def _sort(scope: Scope, action: Action, selected: list[JobStatus]) -> Steps[tuple[list[JobStatus], Awaited]]:
+    """The jobs in the order of `snakepit job retry --all` and its siblings, and their dependencies."""
+    # Ready and running jobs end after all waiting ones, so their dependencies don't matter.
+    ids = [job.id for job in selected if action == "retry" or job.state == "waiting"]
+    found = yield from concurrently(_dependencies(jobs.address(scope, job_id)) for job_id in ids)
+    awaited = dict(zip(ids, found, strict=True))
     selected = _dependencies_first(selected, awaited)
     if action != "retry":
         # The end of a job releases those that wait for it, and the end of a running one frees a slot.
         selected.reverse()
         selected.sort(key=lambda job: OPEN.index(job.state))
-    changed = []
+    return selected, awaited
+
+
+def _change_all(
+    action: Action,
+    selected: list[JobStatus],
+    awaited: Awaited,
+    change: Callable[[JobStatus], Steps[bool]],
+    *,
+    dry_run: bool,
+) -> Steps[list[JobStatus]]:
+    """Change sorted jobs, those of independent sessions concurrently. The result keeps their order."""
+    changed: set[str] = set()
     failures: dict[str, SnakepitError] = {}
     # A retry would be wasted without its dependencies, and a cancellation could start its session's next job.
     obstacles: set[str] = set()
-    for job in selected:
-        if obstacles.isdisjoint(awaited[job.id] if action == "retry" else [job.session_id]):
-            try:
-                if (yield from change(job)):
-                    changed.append(job)
-                continue
-            except SnakepitError as error:
-                failures[job.id] = error
-                if isinstance(error, Unavailable | Unknown):
-                    break
-        obstacles.add(job.id if action == "retry" else job.session_id)
+    has_outage = False
+
+    def change_in_order(sequence: list[JobStatus]) -> Steps[None]:
+        nonlocal has_outage
+        for job in sequence:
+            if has_outage:
+                return
+            if obstacles.isdisjoint(awaited[job.id] if action == "retry" else [job.session_id]):
+                try:
+                    if (yield from change(job)):
+                        changed.add(job.id)
+                    continue
+                except SnakepitError as error:
+                    failures[job.id] = error
+                    has_outage |= isinstance(error, Unavailable | Unknown)
+            obstacles.add(job.id if action == "retry" else job.session_id)
+
+    # The end of a running job frees a slot, which a ready job of any session could take.
+    for _, stage in groupby(selected, lambda job: action == "retry" or job.state):
+        sequences = _independent(list(stage), awaited, dry_run=dry_run)
+        yield from concurrently(map(change_in_order, sequences))
     if failures:
-        raise _summary(failures, 0 if dry_run else len(changed), len(selected))
-    return changed
+        raise _summary(failures, 0 if dry_run else len(changed), selected)
+    return [job for job in selected if job.id in changed]
+
+
+def _independent(selected: list[JobStatus], awaited: Awaited, *, dry_run: bool) -> list[list[JobStatus]]:
+    """Split sorted jobs into sequences that can be changed concurrently.
+
+    A sequence has all sessions that dependencies connect. A dry run changes no session, so there it only has
+    the connected jobs.
+    """
+    if workflow_body.get() is not None:
+        # Journals have recorded the requests in this order.
+        return [selected]
+
+    def unit_of(job_id: str) -> str:
+        return job_id if dry_run else job_id.partition("@")[2]
+
+    neighbours = defaultdict[str, list[str]](list)
+    for job_id, others in awaited.items():
+        for other in others:
+            neighbours[unit_of(job_id)].append(unit_of(other))
+            neighbours[unit_of(other)].append(unit_of(job_id))
+    sequences: list[list[JobStatus]] = []
+    numbers: dict[str, int] = {}
+    for job in selected:
+        if unit_of(job.id) not in numbers:
+            connected = [unit_of(job.id)]
+            while connected:
+                numbers[unit := connected.pop()] = len(sequences)
+                connected += neighbours.pop(unit, ())
+            sequences.append([])
+        sequences[numbers[unit_of(job.id)]].append(job)
+    return sequences
 
 
 def _select(scope: Scope, action: Action, filters: Filters, from_step: str) -> Steps[list[JobStatus]]:
@@ -167,17 +219,20 @@ def _select(scope: Scope, action: Action, filters: Filters, from_step: str) -> S
     found = yield from all_items(list_jobs(scope, filters, jobs.PAGE))
     if not from_step:
         return found
-    with_step = []
-    for job in found:
-        try:
-            yield Retry(from_step).plan(jobs.address(scope, job.id))
-        except NotFound:
-            continue
-        with_step.append(job)
+    reached = yield from concurrently(_has_reached(jobs.address(scope, job.id), from_step) for job in found)
+    with_step = list(compress(found, reached))
     if found and not with_step:
         hint = "`snakepit job show` lists a job's steps"
         raise NotFound(f"none of the matching jobs has reached {from_step}", hint=hint)
     return with_step
+
+
+def _has_reached(job: Address, step: str) -> Steps[bool]:
+    try:
+        yield Retry(step).plan(job)
+    except NotFound:
+        return False
+    return True
 
 
 def _dependencies(job: Address) -> Steps[list[str]]:
@@ -191,7 +246,7 @@ def _dependencies(job: Address) -> Steps[list[str]]:
     return [*found.children, *(f"{name}@{session_id}" for name in found.submit.when_ended)]
 
 
-def _dependencies_first(selected: list[JobStatus], awaited: Mapping[str, list[str]]) -> list[JobStatus]:
+def _dependencies_first(selected: list[JobStatus], awaited: Awaited) -> list[JobStatus]:
     """Sort jobs by submission, but each after its dependencies."""
     by_id = {job.id: job for job in selected}
     stack = [(job, False) for job in sorted(by_id.values(), key=lambda job: -job.position)]
@@ -209,12 +264,14 @@ def _dependencies_first(selected: list[JobStatus], awaited: Mapping[str, list[st
     return ordered
 
 
-def _summary(failures: Mapping[str, SnakepitError], changed: int, selected: int) -> SnakepitError:
+def _summary(failures: Mapping[str, SnakepitError], changed: int, selected: list[JobStatus]) -> SnakepitError:
     """The first error, with notes about the other jobs."""
-    (job_id, error), *others = failures.items()
+    (job_id, error), *others = ((job.id, failures[job.id]) for job in selected if job.id in failures)
     error.job_id = job_id
     error.maybe_done = error.maybe_done or changed > 0
-    error.add_note(f"{changed} of the {selected} selected jobs were changed, and {len(failures)} failed.")
+    error.add_note(
+        f"{changed} of the {len(selected)} selected jobs were changed, and {len(failures)} failed."
+    )
     for job_id, other in others[:_FAILURES_NAMED_MAX]:
         error.add_note(f"{job_id}: {other.message}")
     return error

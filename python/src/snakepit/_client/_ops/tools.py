@@ -437,15 +437,14 @@ def _result(response: pb.ExecuteToolResponse, typed_tool: str = "") -> CallResul
 
 
 def _yielded(chunk: pb.ToolChunk) -> ToolChunk | None:
-    if ERROR_TYPE in chunk.metadata:
+    # Few chunks have metadata, and copying even an empty map is slow.
+    metadata = dict(chunk.metadata) if chunk.metadata else {}
+    if ERROR_TYPE in metadata:
         raise ToolError(
-            chunk.metadata[ERROR_TYPE],
-            chunk.metadata.get(ERROR_MESSAGE, ""),
-            chunk.metadata.get(ERROR_TRACEBACK, ""),
+            metadata[ERROR_TYPE], metadata.get(ERROR_MESSAGE, ""), metadata.get(ERROR_TRACEBACK, "")
         )
     # Snakepit ends a stream with an empty chunk that the tool did not yield.
     if chunk.data or not chunk.is_final:
-        metadata = dict(chunk.metadata)
         metadata.pop(_table_types.KEY, None)
         metadata.pop(_detail_texts.RESULT_KEY, None)
         value = _chunks.decode_chunk(chunk.data, metadata)

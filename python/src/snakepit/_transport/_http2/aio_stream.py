@@ -6,18 +6,15 @@ import asyncio
 import contextlib
 import math
 import time
-from typing import Any, Final
+from typing import Any
 
 import grpc.aio
 
 from snakepit._transport._http2 import failure, headers
 from snakepit._transport._http2.aio_channel import AsyncChannel, Driver
 from snakepit._transport._http2.call import SENDS_MAX, Call, encode_message
-from snakepit._transport._http2.failure import Failure, NotBegun
+from snakepit._transport._http2.failure import NotBegun
 from snakepit._transport._methods import HISTORY, Headers, Metadata, Method
-
-# How far a node may be ahead of each reader.
-WINDOW_BYTES: Final = 4 << 20
 
 
 class StreamCall:
@@ -41,7 +38,6 @@ class StreamCall:
         self._sends = 0
         self._is_cancelled = False
         self._data = bytearray()
-        self._granted_bytes = 0
 
     def __del__(self) -> None:
         if self._sent is not None and not self._sent[1].is_done:
@@ -63,10 +59,7 @@ class StreamCall:
                 if self._data and (message := call.take_message(self._data, kind, bytes_max)) is not None:
                     return message
                 if call.parts:
-                    self._data += b"".join(call.parts)
-                    call.parts.clear()
-                    if (size := call.received_bytes - self._granted_bytes) >= WINDOW_BYTES // 4:
-                        self._granted_bytes += size
+                    if size := call.move_parts(self._data):
                         driver.grant(call, size)
                 elif not call.is_done:
                     if call.waiter.done():
@@ -80,7 +73,7 @@ class StreamCall:
         except BaseException:
             self.cancel()
             raise
-        raise Failure(grpc.StatusCode.CANCELLED, "the request was cancelled")
+        raise failure.cancelled()
 
     async def initial_metadata(self) -> Metadata:
         """The only header that matters for these streams. Call it after a read."""

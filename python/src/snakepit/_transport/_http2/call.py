@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 # How often a request is sent if connections end before they take it. After that, `_attempts` decides.
 SENDS_MAX: Final = 3
+# How far a node may be ahead of the reader of a stream.
+WINDOW_BYTES: Final = 4 << 20
 
 # Before each message: whether it is compressed, and its size.
 _PREFIX: Final = struct.Struct(">BI")
@@ -80,6 +82,7 @@ class Call:
         "checked_bytes",
         "deadline",
         "failure",
+        "granted_bytes",
         "headers",
         "is_done",
         "is_patient",
@@ -109,7 +112,7 @@ class Call:
         self.sent_bytes = 0
         self.headers = b""
         self.parts: list[bytes] = []
-        self.received_bytes = self.checked_bytes = 0
+        self.received_bytes = self.checked_bytes = self.granted_bytes = 0
         self.trailers = b""
         self.failure: Failure | None = None
         self.is_done = False
@@ -118,6 +121,15 @@ class Call:
         """The response of a call that is done. Raises Failure."""
         self.check_end()
         return decode_message(b"".join(self.parts), kind, NUMBER_MAX)
+
+    def move_parts(self, data: bytearray) -> int:
+        """Append what has arrived to the data of a stream. Returns by how much to widen its window."""
+        data += b"".join(self.parts)
+        self.parts.clear()
+        if (size := self.received_bytes - self.granted_bytes) < WINDOW_BYTES // 4:
+            return 0
+        self.granted_bytes += size
+        return size
 
     def take_message(self, data: bytearray, kind: type[A], bytes_max: int) -> A | None:
         """Remove the first message from the data of a stream; None if it is incomplete. Raises Failure."""

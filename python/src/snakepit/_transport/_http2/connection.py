@@ -246,8 +246,9 @@ class Connection:
             call.parts.append(payload)
             call.received_bytes += len(payload)
         bytes_max = self._message_bytes_max
-        if self._has_streams and self.on_done is not None:
-            self.on_done(call)
+        if self._has_streams:
+            if self.on_done is not None:
+                self.on_done(call)
         elif call.received_bytes > bytes_max and (failure := call.check_size(bytes_max)):
             self.cancel(call, failure)
             return

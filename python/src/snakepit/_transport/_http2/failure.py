@@ -45,6 +45,11 @@ def too_late() -> Failure:
     return Failure(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
 
+def cancelled() -> Failure:
+    """The error of a read after its stream was cancelled."""
+    return Failure(grpc.StatusCode.CANCELLED, "the request was cancelled")
+
+
 def closed() -> Failure:
     """The program has closed the client during the call."""
     return Failure(grpc.StatusCode.CANCELLED, "the client was closed")

@@ -53,11 +53,15 @@ class Link:
 
     def wait(self, timeout_s: float) -> None:
         """Wait until bytes arrive, and read them. Also returns when blocked output can continue."""
+        if self.poll(timeout_s):
+            self.receive()
+
+    def poll(self, timeout_s: float) -> bool:
+        """`wait` without the read. Returns False after the timeout."""
         self._poll.register(
             self.descriptor, select.POLLIN | select.POLLOUT if self._unsent else select.POLLIN
         )
-        if self._poll.poll(max(0, math.ceil(timeout_s * 1000))):
-            self.receive()
+        return bool(self._poll.poll(max(0, math.ceil(timeout_s * 1000))))
 
     def receive(self) -> bool:
         """Read once. Returns whether there may be more."""

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `event`, `payload` | events as table rows and as JSON |
 //! | `selection`, `newest`, `filter`, `job_tools`, `log`, `session_calls` | which events to read, and where |
-//! | `source` | events of a running cluster, a stopped node or a backup |
+//! | `source`, `batches` | events of a running cluster, a stopped node or a backup |
 //! | `bases` | states from which a replay can begin |
 //! | `journal`, `writes`, `state`, `diff` | what the events say about a tool call, a variable, or a moment |
 //! | `verify`, `export` | replays that are compared with the nodes, and files for auditors |
@@ -16,6 +16,7 @@
 //! docs/reference/evidence-format.md defines all formats that a verifier reads.
 
 pub mod bases;
+mod batches;
 pub mod checkpoint;
 pub mod diff;
 pub mod event;

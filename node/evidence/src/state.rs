@@ -4,19 +4,20 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::{io, iter};
 
-use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{Client, ClientError, EventQuery, Moment, SessionExport};
 use snakepit_machine::{ListItems, ListKey, ListSpan, Row, RowKey, Value, VariableRow};
 use snakepit_proto::values;
 use snakepit_report::notes::Progress;
 use snakepit_report::{Error, Notes, Result};
-use snakepit_storage::replay::ReplayedSessions;
+use snakepit_storage::replay::{ReplayedSessions, continue_in_threads};
 use snakepit_storage::state_store::ListCursor;
-use snakepit_storage::{ReplayedRows, StateStore};
+use snakepit_storage::{ReplayedRows, StateStore, StoredEvent};
 
 use crate::bases::is_before;
-use crate::source::{LogSource, decode, for_replay};
+use crate::batches::Batches;
+use crate::log::decode;
+use crate::source::LogSource;
 
 /// The id of a session, and the name of one of its variables. A session itself has no name, and sorts before its
 /// variables.
@@ -139,25 +140,47 @@ pub async fn state_at(
 }
 
 async fn replay_until(source: &LogSource, moment: Moment, notes: Notes) -> Result<ReplayedRows> {
-    let mut replay = source
+    let start = source
         .replay_from(|base| is_before(base, moment), notes)
         .await;
-    let mut events = source.events(EventQuery::range(replay.position() + 1, 0))?;
-    let mut progress = Progress::new(notes);
-    while let Some(stored) = events.next().await {
-        let stored = stored?;
-        let is_later = match moment {
-            Moment::Now => false,
-            Moment::Position(position) => stored.position > position,
-            Moment::TimeMs(time_ms) => decode(&stored)?.time_ms > time_ms,
+    let mut batches = Batches::new(source.events(EventQuery::range(start.position() + 1, 0))?);
+    let task = tokio::task::spawn_blocking(move || {
+        let (mut progress, mut is_complete) = (Progress::new(notes), false);
+        let next_batch = || {
+            let mut batch = (!is_complete).then(|| batches.next())??;
+            if let Some(index) = first_after(&batch, moment) {
+                batch.truncate(index);
+                is_complete = true;
+            }
+            if let Some(last) = batch.last() {
+                progress.events("replayed", last.position, 0);
+            }
+            Some(batch)
         };
-        if is_later {
-            break;
+        let replayed = continue_in_threads(start, next_batch, &[], |_, _| {});
+        let replay = replayed.end.map_err(Error::failed)?;
+        match batches.error {
+            Some(error) if !is_complete => Err(error),
+            _ => Ok(replay.into_rows()),
         }
-        replay.feed(&for_replay(stored)?).map_err(Error::failed)?;
-        progress.events("replayed", replay.position(), 0);
+    });
+    task.await.map_err(Error::failed)?
+}
+
+/// The index of the first event after a moment. An event that cannot be decoded is for the replay to report.
+fn first_after(batch: &[StoredEvent], moment: Moment) -> Option<usize> {
+    let is_later = |stored: &StoredEvent| match moment {
+        Moment::Now => Some(false),
+        Moment::Position(position) => Some(stored.position > position),
+        Moment::TimeMs(time_ms) => Some(decode(stored).ok()?.time_ms > time_ms),
+    };
+    // Times never decrease, so the last event usually answers for the whole batch.
+    if is_later(batch.last()?) == Some(false) {
+        return None;
     }
-    Ok(replay.into_rows())
+    batch
+        .iter()
+        .position(|stored| is_later(stored) == Some(true))
 }
 
 /// A session of a stopped node; empty if it did not exist.
@@ -285,25 +308,43 @@ mod tests {
         })
     }
 
+    fn event(position: u64, session: &str, payload: Payload) -> Event {
+        Event {
+            position,
+            session_id: session.to_owned(),
+            revision: position,
+            raft_index: position,
+            raft_term: 1,
+            time_ms: position,
+            principal: Default::default(),
+            cause: Default::default(),
+            answer: None,
+            payload,
+        }
+    }
+
     /// The state after these events, each given with its session.
     fn state_after(events: &[(&str, Payload)]) -> PastState {
         let mut rows = ReplayedRows::default();
         for (position, (session, payload)) in (1..).zip(events) {
-            let event = Event {
-                position,
-                session_id: (*session).to_owned(),
-                revision: position,
-                raft_index: position,
-                raft_term: 1,
-                time_ms: position,
-                principal: Default::default(),
-                cause: Default::default(),
-                answer: None,
-                payload: payload.clone(),
-            };
-            replay(&mut rows, &event).unwrap();
+            replay(&mut rows, &event(position, session, payload.clone())).unwrap();
         }
         PastState::of(rows).unwrap()
+    }
+
+    #[test]
+    fn a_batch_ends_before_the_first_later_event() {
+        let mut batch = Vec::from_iter((1..=4).map(|position| StoredEvent {
+            position,
+            bytes: snakepit_proto::events::encode(event(position, "a", created())),
+            hash: [0; 32],
+        }));
+        assert_eq!(first_after(&batch, Moment::TimeMs(4)), None);
+        assert_eq!(first_after(&batch, Moment::Position(1)), Some(1));
+        // An event that cannot be decoded matters only if it comes before the moment's end.
+        batch[3].bytes = vec![0xff];
+        assert_eq!(first_after(&batch, Moment::TimeMs(2)), Some(2));
+        assert_eq!(first_after(&batch, Moment::TimeMs(3)), None);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Replays the log of each node. The result must equal the current state of the node, and all nodes must have the same
 //! history. Events of a newer release cannot be replayed, so from the first one on only their hashes are checked.
-//! Nodes with equal chains share one replay, but the events of every node are read and hashed.
+//! Nodes with equal chains share one replay, but the events of every node are read and hashed, all at the same time.
 
 mod coverage;
 mod digests;
@@ -26,24 +26,23 @@ use snakepit_storage::replay::{Replayed, VerifiedHead, continue_in_threads};
 use snakepit_storage::restore::StoppedNodes;
 use snakepit_storage::tree::empty_root;
 use snakepit_storage::{Replay, ReplayError, ReplayedRows, RowsDigest, StoredEvent, loss};
-use tokio::runtime::Handle;
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use self::coverage::Coverage;
 use self::digests::Digests;
 pub use self::rewrite::{VerifiedRewrite, verify_rewrite};
 use crate::bases::is_before;
+use crate::batches::Batches;
 use crate::checkpoint::{Checkpoint, NoteError, VerifyingKey};
 use crate::export::unknown_field;
 use crate::removal::remark;
 use crate::source;
-use crate::source::{Events, LogSource, for_replay};
+use crate::source::{Events, LogSource};
 
 /// Time within which a node must respond to a first short request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time within which a node must get the latest writes. After that, it is verified as far as it is.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of events in a batch for the replay.
-const BATCH_EVENTS: usize = 256;
 
 /// The state that a node reports, at one position.
 #[derive(Clone, Default)]
@@ -71,6 +70,10 @@ pub struct NodeLog {
     pub state: NodeState,
     /// Its events, once the beginning of the replay is chosen.
     events: Option<Events>,
+    /// All its events, to hash them during the replay of another node.
+    early_events: Option<Events>,
+    /// The result of that. It is used if that replay has passed this node's last event.
+    early_hashes: Option<JoinHandle<Pass>>,
     /// The log, until it is verified; `None` if the node did not respond.
     source: Option<LogSource>,
     /// The base at which the replay begins.
@@ -97,6 +100,15 @@ pub struct NodeLog {
     pub lacking_events: u64,
     /// The ids that this removal has named, if the two were compared.
     pub removed_sessions: Vec<String>,
+}
+
+/// The result of one pass over a node's events.
+struct Pass {
+    replayed: Replayed,
+    /// The first unknown field.
+    unknown: Option<String>,
+    coverage: Coverage,
+    read_error: Option<Error>,
 }
 
 /// Read a checkpoint that one of the `keys` has signed. Each is the text of a public key, or the path of a file with it.
@@ -232,9 +244,11 @@ async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
         0 => empty_root().to_vec(),
         size => client.checkpoint(size).await?.root.to_vec(),
     };
+    let name = format!("{} ({})", digest.node_id, client.endpoint());
+    let source = LogSource::Cluster(client);
     Ok(NodeLog {
         id: digest.node_id,
-        name: format!("{} ({})", digest.node_id, client.endpoint()),
+        name,
         state: NodeState {
             position,
             chain_head: digest.chain_head.to_vec(),
@@ -242,7 +256,8 @@ async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
             rows_digest: digest.rows_digest.to_vec(),
             rows: digest.rows,
         },
-        source: Some(LogSource::Cluster(client)),
+        early_events: Some(events_between(&source, 1, position)?),
+        source: Some(source),
         applied_index: digest.applied_index,
         confirmed_index,
         loss: status.diverged_nodes.first().copied().map(diverged_node),
@@ -307,10 +322,13 @@ pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<NodeLog>> {
                     rows: digest.rows,
                 })
             });
+            let (name, state) = (dir.display().to_string(), state.map_err(Error::failed)?);
+            let source = LogSource::Node(store, dir);
             nodes.push(NodeLog {
-                name: dir.display().to_string(),
-                state: state.map_err(Error::failed)?,
-                source: Some(LogSource::Node(store, dir)),
+                name,
+                early_events: Some(events_between(&source, 1, state.position)?),
+                state,
+                source: Some(source),
                 loss,
                 ..Default::default()
             });
@@ -340,6 +358,13 @@ pub async fn verify_all(
     // The replay of the longest log passes the positions of all other nodes.
     let mut longest_first: Vec<_> = nodes.iter_mut().enumerate().collect();
     longest_first.sort_by_key(|(_, node)| Reverse(node.state.position));
+    for (rank, (_, node)) in longest_first.iter_mut().enumerate() {
+        // With `since`, each node needs the memory for its base.
+        let events = node.early_events.take();
+        let events = events.filter(|_| rank > 0 && since.is_none());
+        let positions = compared_positions(&ends, checkpoint);
+        node.early_hashes = events.map(|events| spawn_rehash(Replay::new(), events, positions));
+    }
     for (index, node) in longest_first {
         let mut files = Ok(());
         if let Some(source) = node.source.take() {
@@ -356,6 +381,10 @@ pub async fn verify_all(
                 Ok(unknown) => unknown_fields.extend(unknown.map(|unknown| (index, unknown))),
                 Err(fault) => node.fault = Some(fault),
             }
+        }
+        if let Some(unused) = node.early_hashes.take() {
+            // A blocking task cannot be aborted.
+            let _ = unused.await;
         }
         node.fault = node.fault.take().or(files.err()).or(node.loss.take());
     }
@@ -405,9 +434,7 @@ async fn begin(
         );
     }
     let (base, to) = (node.start.position(), node.state.position);
-    let events = source.events(EventQuery::range(from, to))?;
-    // The end 0 would be none.
-    let events = events.take(usize::try_from((to + 1).saturating_sub(from)).unwrap_or(usize::MAX));
+    let events = events_between(source, from, to)?;
     let mut progress = Progress::new(notes);
     let events = events.try_filter(move |event| {
         progress.events("verified", event.position, to);
@@ -415,6 +442,19 @@ async fn begin(
     });
     (node.base, node.events) = (base, Some(events.boxed()));
     Ok(())
+}
+
+fn events_between(source: &LogSource, from: u64, to: u64) -> Result<Events> {
+    let events = source.events(EventQuery::range(from, to))?;
+    // The end 0 would be none.
+    let count = usize::try_from((to + 1).saturating_sub(from)).unwrap_or(usize::MAX);
+    Ok(events.take(count).boxed())
+}
+
+/// The positions at which a node's hashes are compared with those of the other nodes, or with the checkpoint.
+fn compared_positions(ends: &[u64], checkpoint: Option<&Checkpoint>) -> Vec<u64> {
+    let size = checkpoint.map(|checkpoint| checkpoint.size);
+    ends.iter().copied().chain(size).collect()
 }
 
 /// Replay a node's events, and compare the result with its state. `ends` has the last positions of all nodes. Returns the
@@ -426,7 +466,7 @@ async fn verify(
     checkpoint: Option<&Checkpoint>,
     digests: &mut Digests,
 ) -> Result<Option<String>> {
-    let mut positions = ends.to_vec();
+    let mut positions = compared_positions(ends, checkpoint);
     if let Some(checkpoint) = checkpoint {
         let (size, position) = (checkpoint.size, node.state.position);
         if size > position {
@@ -434,7 +474,6 @@ async fn verify(
                 "the checkpoint covers {size} events, the node has only {position}"
             ));
         }
-        positions.push(size);
     }
     positions.extend(node.claims.positions());
     let (start, mut claims) = (mem::take(&mut node.start), mem::take(&mut node.claims));
@@ -445,29 +484,31 @@ async fn verify(
     // Only a replay can check the claims of bases.
     let is_shared = claims.positions().next().is_none()
         && digests.get(origin, &node.state.chain_head).is_some();
-    let (runtime, mut found) = (Handle::current(), digests.clone());
-    let task = tokio::task::spawn_blocking(move || {
-        let mut batches = events.ready_chunks(BATCH_EVENTS);
-        let (mut read_error, mut coverage) = (None, Coverage::default());
-        let next_batch = || {
-            let batch = runtime.block_on(batches.next())?.into_iter();
-            let batch: Result<Vec<_>> = batch.map(|event| for_replay(event?)).collect();
-            let batch = batch.map_err(|error| read_error = Some(error)).ok()?;
-            batch.iter().for_each(|event| coverage.observe(event));
-            Some(batch)
-        };
-        let (replayed, unknown) = match is_shared {
-            true => (rehash(start, next_batch, &positions), None),
-            false => replay(start, next_batch, &positions, |event, rows| {
-                claims.observe(event, rows);
-                found.observe(origin, event, rows);
-            }),
-        };
-        (replayed, claims, found, coverage, read_error, unknown)
-    });
-    let (replayed, claims, found, coverage, read_error, unknown) =
-        task.await.map_err(Error::failed)?;
-    *digests = found;
+    let pass = if is_shared {
+        let task = node.early_hashes.take();
+        let task = task.unwrap_or_else(|| spawn_rehash(start, events, positions));
+        task.await.map_err(Error::failed)?
+    } else {
+        let (batches, mut found) = (Batches::new(events), digests.clone());
+        let task = spawn_blocking(move || {
+            let pass = Pass::over(batches, |next_batch| {
+                replay(start, next_batch, &positions, |event, rows| {
+                    claims.observe(event, rows);
+                    found.observe(origin, event, rows);
+                })
+            });
+            (pass, claims, found)
+        });
+        let pass;
+        (pass, claims, *digests) = task.await.map_err(Error::failed)?;
+        pass
+    };
+    let Pass {
+        replayed,
+        unknown,
+        coverage,
+        read_error,
+    } = pass;
     let head_at = |position| {
         let mut heads = replayed.checked.iter();
         heads.find(|head| head.position == position)
@@ -512,6 +553,27 @@ async fn verify(
     Ok(None)
 }
 
+impl Pass {
+    /// Let `check` read the batches. It returns the fields `replayed` and `unknown`.
+    fn over(
+        mut batches: Batches,
+        check: impl FnOnce(&mut dyn FnMut() -> Option<Vec<StoredEvent>>) -> (Replayed, Option<String>),
+    ) -> Self {
+        let mut coverage = Coverage::default();
+        let (replayed, unknown) = check(&mut || {
+            let batch = batches.next()?;
+            batch.iter().for_each(|event| coverage.observe(event));
+            Some(batch)
+        });
+        Self {
+            replayed,
+            unknown,
+            coverage,
+            read_error: batches.error,
+        }
+    }
+}
+
 /// Replay events. The result includes the hash and the root at `positions`, and the first unknown field.
 fn replay(
     start: Replay,
@@ -543,16 +605,17 @@ fn replay(
     (Replayed { checked, end }, unknown)
 }
 
-/// Like [`replay`], but without applying the events.
-fn rehash(
-    start: Replay,
-    next_batch: impl FnMut() -> Option<Vec<StoredEvent>>,
-    positions: &[u64],
-) -> Replayed {
-    let mut checked = Vec::from_iter((start.position() > 0).then(|| head_of(&start)));
-    let events = std::iter::from_fn(next_batch).flatten();
-    let end = check_hashes(start, events, positions, &mut checked);
-    Replayed { checked, end }
+/// Like [`replay`], but in another thread, and without applying the events.
+fn spawn_rehash(start: Replay, events: Events, positions: Vec<u64>) -> JoinHandle<Pass> {
+    let batches = Batches::new(events);
+    spawn_blocking(move || {
+        Pass::over(batches, |next_batch| {
+            let mut checked = Vec::from_iter((start.position() > 0).then(|| head_of(&start)));
+            let events = std::iter::from_fn(next_batch).flatten();
+            let end = check_hashes(start, events, &positions, &mut checked);
+            (Replayed { checked, end }, None)
+        })
+    })
 }
 
 fn head_of(replay: &Replay) -> VerifiedHead {

@@ -278,8 +278,7 @@ impl Plan {
         let mut entry: T = self.get(kind, id)?;
         change(&mut entry);
         let value = entry.numbers().map(u64::to_le_bytes);
-        self.entries
-            .set(key(kind, id).into(), Some(value.as_flattened().into()));
+        self.entries.set(&key(kind, id), Some(value.as_flattened()));
         Ok(())
     }
 }

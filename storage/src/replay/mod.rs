@@ -3,6 +3,7 @@
 mod check;
 mod key_filter;
 mod lineage;
+mod packed;
 mod rows;
 mod scratch;
 mod spill;

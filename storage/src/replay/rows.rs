@@ -1,6 +1,7 @@
 //! The second part of a replay: applies events to rows, in bounded memory.
 
 use std::collections::BTreeMap;
+use std::mem::Discriminant;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{io, mem};
@@ -12,13 +13,16 @@ use snakepit_machine::{
 
 use super::ReplayError;
 use super::key_filter::KeyFilter;
-use super::spill::{Bytes, SpillMap, overlay};
+use super::packed::Bytes;
+use super::spill::{Entry, SpillMap, overlay};
 use crate::codec::keys::{self, RowColumn};
 use crate::codec::{self, RowsDigest, RowsDigester, StoredEvent};
 use crate::error::CodecError;
 
 /// Changed rows are encoded once this many bytes of events and stored rows have gone into them.
 const RECENT_BYTES_MAX: usize = 4 << 20;
+/// Recent rows have no order, so a clear scans them all. If there are more than this, it stores them instead.
+const SCANNED_ROWS_MAX: usize = 128;
 const USUAL_ROW_BYTES: usize = 512;
 
 /// The rows of a replay. After an error, they must not be used any more.
@@ -30,7 +34,7 @@ pub struct ReplayedRows {
     recent_bytes: AtomicUsize,
     /// Encoded rows by column and key, which is the order of the digest.
     stored: SpillMap,
-    /// The keys of the stored rows, except for answers.
+    /// The keys and the [groups](group) of the stored rows, except for answers.
     stored_keys: KeyFilter,
     skips_jobs: bool,
     /// The first error of a write, which [`RowsMut`] cannot return.
@@ -92,7 +96,7 @@ impl ReplayedRows {
     }
 
     /// All rows, encoded and in order.
-    fn entries(&self) -> io::Result<impl Iterator<Item = io::Result<(Bytes, Bytes)>>> {
+    fn entries(&self) -> io::Result<impl Iterator<Item = io::Result<Entry<'_>>>> {
         let mut recent = BTreeMap::new();
         for (key, row) in &self.recent {
             recent.insert(stored_key(key)?, stored_value(row.as_ref())?);
@@ -104,11 +108,17 @@ impl ReplayedRows {
     /// Write or delete a row that is not among the recent ones.
     pub(super) fn store(&mut self, key: &RowKey, row: Option<&Row>) -> Result<(), CodecError> {
         match row {
-            Some(_) => self.stored_keys.insert(key),
+            Some(_) => {
+                self.stored_keys.insert(key);
+                if let Some(group) = group(key) {
+                    self.stored_keys.insert(&group);
+                }
+            }
             None if self.may_be_stored(key) => {}
             None => return Ok(()),
         }
-        self.stored.set(stored_key(key)?, stored_value(row)?);
+        let (key, value) = (stored_key(key)?, stored_value(row)?);
+        self.stored.set(&key, value.as_deref());
         Ok(())
     }
 
@@ -176,8 +186,14 @@ impl RowsMut for ReplayedRows {
 
     fn clear(&mut self, prefix: RowPrefix) {
         self.try_write(|rows| {
-            // Recent rows have no order, so every clear would have to scan them all.
-            rows.store_recent()?;
+            if rows.recent.len() > SCANNED_ROWS_MAX {
+                rows.store_recent()?;
+            }
+            rows.recent.retain(|key, _| !prefix.covers(key));
+            // The end of a session clears every kind of row, and each range on the disk costs a search.
+            if group(&prefix.first_key()).is_some_and(|it| !rows.stored_keys.may_contain(&it)) {
+                return Ok(());
+            }
             rows.stored.clear(stored_range(&prefix)?)
         });
     }
@@ -193,7 +209,7 @@ impl RowsMut for ReplayedRows {
             let mut value = Vec::with_capacity(USUAL_ROW_BYTES);
             codec::encode_answer_into(answer, &mut value)?;
             let key = join_key(RowColumn::Requests, &key);
-            rows.stored.set(key, Some(value[..].into()));
+            rows.stored.set(&key, Some(&value));
             Ok(())
         });
     }
@@ -231,29 +247,43 @@ impl ReplayedSessions {
     }
 }
 
-fn join_key(column: RowColumn, key: &[u8]) -> Bytes {
-    [&[column as u8], key].concat().into()
+/// The kind and the session of a row that a prefix can cover. All rows of a prefix have the same group.
+fn group(key: &RowKey) -> Option<(Discriminant<RowKey>, &str)> {
+    match key {
+        RowKey::Variable(id, _)
+        | RowKey::Program(id, _)
+        | RowKey::Tool(id, _)
+        | RowKey::Chunk(id, ..)
+        | RowKey::EndedJob(id, ..)
+        | RowKey::JobSteps(id, ..)
+        | RowKey::ConsumedSignal(id, ..) => Some((mem::discriminant(key), id)),
+        _ => None,
+    }
+}
+
+fn join_key(column: RowColumn, key: &[u8]) -> Vec<u8> {
+    [&[column as u8], key].concat()
 }
 
 fn split_key(key: &[u8]) -> (RowColumn, &[u8]) {
     (RowColumn::ALL[usize::from(key[0])], &key[1..])
 }
 
-fn stored_key(key: &RowKey) -> Result<Bytes, CodecError> {
+fn stored_key(key: &RowKey) -> Result<Vec<u8>, CodecError> {
     let (column, key) = keys::row_key(key)?;
     Ok(join_key(column, &key))
 }
 
-fn stored_value(row: Option<&Row>) -> Result<Option<Bytes>, CodecError> {
+fn stored_value(row: Option<&Row>) -> Result<Option<Vec<u8>>, CodecError> {
     let Some(row) = row else { return Ok(None) };
     let mut value = Vec::with_capacity(USUAL_ROW_BYTES);
     codec::encode_into(row, &mut value)?;
-    Ok(Some(value[..].into()))
+    Ok(Some(value))
 }
 
 fn stored_range(prefix: &RowPrefix) -> Result<Range<Bytes>, CodecError> {
     let (column, start, end) = keys::row_range(prefix)?;
-    Ok(join_key(column, &start)..join_key(column, &end))
+    Ok(join_key(column, &start).into()..join_key(column, &end).into())
 }
 
 #[cfg(test)]
@@ -268,7 +298,7 @@ mod tests {
 
         #[test]
         fn rows_are_the_same_wherever_they_spill(
-            steps in vec((0..10, "[ab]{1,2}", "[xy]{1,2}", 0..3_u64), 1..300),
+            steps in vec((0..12, "[ab]{1,2}", "[xy]{1,2}", 0..3_u64), 1..300),
             memory_bytes_max in 0..3_000_usize,
             is_writable in prop::bool::weighted(0.8),
         ) {
@@ -291,8 +321,12 @@ mod tests {
                         6 => target.delete(request.clone()),
                         7 => target.clear(RowPrefix::ListBefore(id.clone(), name.clone(), number)),
                         8 => target.clear(RowPrefix::RequestEpoch(id.clone(), number)),
-                        _ => target.clear(RowPrefix::Lists(id.clone())),
+                        9 => target.clear(RowPrefix::Lists(id.clone())),
+                        _ => {}
                     }
+                }
+                if action >= 10 {
+                    rows.store_recent().unwrap();
                 }
                 for key in [chunk, request] {
                     prop_assert_eq!(rows.get(&key).unwrap(), model.get(&key).unwrap());
@@ -300,6 +334,19 @@ mod tests {
             }
             prop_assert_eq!(rows.digest().unwrap(), ReplayedRows::from(&model).digest().unwrap());
             prop_assert_eq!(rows.to_memory().unwrap(), model);
+        }
+    }
+
+    #[test]
+    fn a_clear_stores_the_recent_rows_only_if_they_are_many() {
+        for (count, expected) in [(SCANNED_ROWS_MAX, SCANNED_ROWS_MAX - 1), (1_000, 0)] {
+            let mut rows = ReplayedRows::default();
+            let key = |number: usize| RowKey::Tool(number.to_string(), "tool".into());
+            (0..count).for_each(|number| rows.put(key(number), Row::Deadline));
+            rows.clear(RowPrefix::Tools("7".into()));
+            assert_eq!(rows.recent.len(), expected);
+            assert_eq!(rows.get(&key(7)).unwrap(), None);
+            assert_eq!(rows.digest().unwrap().rows, count as u64 - 1);
         }
     }
 }

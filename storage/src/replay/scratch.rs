@@ -1,6 +1,5 @@
 //! A temporary database for the rows of a large replay.
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -11,6 +10,7 @@ use rocksdb::{
     SstFileWriter,
 };
 
+use super::packed::PackedMap;
 use crate::rocks::{instance_options, table_options};
 
 const NAME_PREFIX: &str = "snakepit-replay-";
@@ -55,10 +55,7 @@ impl Scratch {
     }
 
     /// Write entries, and delete those without a value. They are sorted, so they can bypass the write buffer.
-    pub(super) fn ingest<B: AsRef<[u8]>>(
-        &self,
-        changes: &BTreeMap<B, Option<B>>,
-    ) -> Result<(), rocksdb::Error> {
+    pub(super) fn ingest(&self, changes: &PackedMap) -> Result<(), rocksdb::Error> {
         let path = self.path().join("incoming");
         let result = self.ingest_through(&path, changes);
         if result.is_err() {
@@ -68,15 +65,11 @@ impl Scratch {
         result
     }
 
-    fn ingest_through<B: AsRef<[u8]>>(
-        &self,
-        path: &Path,
-        changes: &BTreeMap<B, Option<B>>,
-    ) -> Result<(), rocksdb::Error> {
+    fn ingest_through(&self, path: &Path, changes: &PackedMap) -> Result<(), rocksdb::Error> {
         let options = options();
         let mut table = SstFileWriter::create(&options);
         table.open(path)?;
-        for (key, value) in changes {
+        for (key, value) in changes.starting_at(&[]) {
             match value {
                 Some(value) => table.put(key, value)?,
                 None => table.delete(key)?,
@@ -171,7 +164,7 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let scratch = Scratch::create(parent.path()).unwrap();
         // RocksDB refuses to finish a table without entries.
-        assert!(scratch.ingest::<Vec<u8>>(&BTreeMap::new()).is_err());
+        assert!(scratch.ingest(&PackedMap::default()).is_err());
         assert!(!scratch.path().join("incoming").exists());
     }
 }

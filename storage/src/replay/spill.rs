@@ -1,7 +1,7 @@
 //! A sorted map of bytes that spills to a temporary database when it outgrows its memory.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Once, OnceLock};
@@ -9,14 +9,14 @@ use std::{io, iter};
 
 use rocksdb::{IteratorMode, ReadOptions};
 
+use super::packed::{Bytes, PackedMap};
 use super::scratch::{Scratch, default_parents};
 use crate::temporary::{KEPT_FREE_BYTES, free_bytes};
 
 const MEMORY_BYTES_MAX: usize = 64 << 20;
-/// Estimated memory of an entry besides its key and value.
-const ENTRY_BYTES: usize = 96;
 
-pub(super) type Bytes = Box<[u8]>;
+/// A key and its value. Those in memory are borrowed.
+pub(super) type Entry<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
 
 /// Like a logger, this belongs to the process.
 static FALLBACK_NOTES: OnceLock<fn(&str)> = OnceLock::new();
@@ -39,9 +39,8 @@ fn report_fallback(error: &io::Error) {
 
 #[derive(Debug)]
 pub(crate) struct SpillMap {
-    /// The changes since the last spill. `None` hides an entry on the disk.
-    memory: BTreeMap<Bytes, Option<Bytes>>,
-    memory_bytes: usize,
+    /// The changes since the last spill. A deletion hides an entry on the disk.
+    memory: PackedMap,
     memory_bytes_max: usize,
     parents: Vec<PathBuf>,
     kept_free_bytes: u64,
@@ -63,8 +62,7 @@ impl SpillMap {
     /// An empty map that spills into the first of `parents` that is writable and has room.
     pub(super) fn new(memory_bytes_max: usize, parents: Vec<PathBuf>) -> Self {
         Self {
-            memory: BTreeMap::new(),
-            memory_bytes: 0,
+            memory: PackedMap::default(),
             memory_bytes_max,
             parents,
             kept_free_bytes: KEPT_FREE_BYTES,
@@ -72,61 +70,70 @@ impl SpillMap {
         }
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+    pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Cow<'_, [u8]>>> {
         match (self.memory.get(key), &self.disk) {
-            (Some(value), _) => Ok(value.clone()),
-            (None, Some(disk)) => Ok(disk.db.get(key).map_err(read_error)?.map(Bytes::from)),
+            (Some((_, value)), _) => Ok(value.map(Cow::from)),
+            (None, Some(disk)) => Ok(disk.db.get(key).map_err(read_error)?.map(Cow::from)),
             (None, None) => Ok(None),
         }
     }
 
     /// The entries in a range, in order.
-    pub(super) fn range(
-        &self,
-        range: Range<Bytes>,
-    ) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> {
-        let stored = self.disk.as_ref().map(|disk| {
-            let mut options = ReadOptions::default();
-            options.set_iterate_range(range.start.to_vec()..range.end.to_vec());
-            disk.db.iterator_opt(IteratorMode::Start, options)
-        });
-        let stored = stored.into_iter().flatten();
-        let changes = self.memory.range(range);
+    pub(super) fn range(&self, range: Range<Bytes>) -> impl Iterator<Item = io::Result<Entry<'_>>> {
+        let stored = self.on_disk(range.clone());
+        let changes = self.memory.starting_at(&range.start);
         overlay(
-            changes.map(|(key, value)| (key.clone(), value.clone())),
-            stored.map(|entry| entry.map_err(read_error)),
+            changes.take_while(move |(key, _)| **key < *range.end),
+            stored,
         )
     }
 
+    fn on_disk(&self, range: Range<Bytes>) -> impl Iterator<Item = io::Result<Entry<'_>>> {
+        let entries = self.disk.as_ref().map(|disk| {
+            let mut options = ReadOptions::default();
+            options.set_iterate_range(range);
+            disk.db.iterator_opt(IteratorMode::Start, options)
+        });
+        entries.into_iter().flatten().map(|entry| {
+            let (key, value) = entry.map_err(read_error)?;
+            Ok((key.into_vec().into(), value.into_vec().into()))
+        })
+    }
+
     /// Write an entry, or delete it.
-    pub(crate) fn set(&mut self, key: Bytes, value: Option<Bytes>) {
-        let key_bytes = key.len();
-        let size = |value: &Option<Bytes>| {
-            ENTRY_BYTES + key_bytes + value.as_deref().map_or(0, <[u8]>::len)
-        };
-        let may_be_stored = |disk: &Scratch| disk.db.key_may_exist(&key);
-        let replaced = if value.is_some() || self.disk.as_ref().is_some_and(may_be_stored) {
-            self.memory_bytes += size(&value);
-            self.memory.insert(key, value)
+    pub(crate) fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let may_be_stored = |disk: &Scratch| disk.db.key_may_exist(key);
+        if value.is_some() || self.disk.as_ref().is_some_and(may_be_stored) {
+            self.insert(key, value);
         } else {
-            self.memory.remove(&key)
-        };
-        self.memory_bytes -= replaced.as_ref().map_or(0, size);
-        if self.memory_bytes > self.memory_bytes_max
+            self.memory.remove(key);
+        }
+    }
+
+    pub(super) fn clear(&mut self, range: Range<Bytes>) -> io::Result<()> {
+        let on_disk = self.on_disk(range.clone());
+        let on_disk = on_disk.map(|entry| Ok(entry?.0.into_owned()));
+        let on_disk = on_disk.collect::<io::Result<Vec<_>>>()?;
+        let in_memory = self.memory.starting_at(&range.start);
+        let in_memory = in_memory.map_while(|(key, _)| (*key < *range.end).then(|| key.to_vec()));
+        for key in in_memory.collect::<Vec<_>>() {
+            self.memory.remove(&key);
+        }
+        for key in on_disk {
+            self.insert(&key, None);
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.memory.insert(key, value);
+        if self.memory.bytes() > self.memory_bytes_max
             && let Err(error) = self.spill()
         {
             // Nothing is lost, and a machine whose disk is full or read-only may well have enough memory.
             self.memory_bytes_max = usize::MAX;
             report_fallback(&error);
         }
-    }
-
-    pub(super) fn clear(&mut self, range: Range<Bytes>) -> io::Result<()> {
-        let keys = self.range(range).map(|entry| Ok(entry?.0));
-        for key in keys.collect::<io::Result<Vec<_>>>()? {
-            self.set(key, None);
-        }
-        Ok(())
     }
 
     fn spill(&mut self) -> io::Result<()> {
@@ -136,8 +143,7 @@ impl SpillMap {
         let disk = self.disk.as_ref().ok_or(io::ErrorKind::NotFound)?;
         self.check_room(disk.path(), disk.bytes())?;
         disk.ingest(&self.memory).map_err(io::Error::other)?;
-        self.memory.clear();
-        self.memory_bytes = 0;
+        self.memory = PackedMap::default();
         Ok(())
     }
 
@@ -158,7 +164,7 @@ impl SpillMap {
     /// Fail unless the disk has room for the entries in memory, and for a compaction that copies everything.
     fn check_room(&self, dir: &Path, stored_bytes: u64) -> io::Result<()> {
         let needed =
-            (stored_bytes + 2 * self.memory_bytes as u64).saturating_add(self.kept_free_bytes);
+            (stored_bytes + 2 * self.memory.bytes() as u64).saturating_add(self.kept_free_bytes);
         let free = free_bytes(dir);
         if free >= needed {
             return Ok(());
@@ -172,17 +178,17 @@ impl SpillMap {
 }
 
 /// Apply sorted changes to sorted entries. A change without a value deletes its entry.
-pub(super) fn overlay(
-    changes: impl Iterator<Item = (Bytes, Option<Bytes>)>,
-    entries: impl Iterator<Item = io::Result<(Bytes, Bytes)>>,
-) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> {
+pub(super) fn overlay<'a, B: Into<Cow<'a, [u8]>> + AsRef<[u8]>>(
+    changes: impl Iterator<Item = (B, Option<B>)>,
+    entries: impl Iterator<Item = io::Result<Entry<'a>>>,
+) -> impl Iterator<Item = io::Result<Entry<'a>>> {
     let (mut changes, mut entries) = (changes.peekable(), entries.peekable());
     iter::from_fn(move || {
         loop {
             let order = match (changes.peek(), entries.peek()) {
                 (None, _) | (_, Some(Err(_))) => Ordering::Greater,
                 (Some(_), None) => Ordering::Less,
-                (Some((changed, _)), Some(Ok((key, _)))) => changed.cmp(key),
+                (Some((changed, _)), Some(Ok((key, _)))) => changed.as_ref().cmp(key),
             };
             match order {
                 Ordering::Greater => return entries.next(),
@@ -190,7 +196,7 @@ pub(super) fn overlay(
                 Ordering::Less => {}
             }
             if let (key, Some(value)) = changes.next()? {
-                return Some(Ok((key, value)));
+                return Some(Ok((key.into(), value.into())));
             }
         }
     })
@@ -206,35 +212,38 @@ fn read_error(error: rocksdb::Error) -> io::Error {
 mod tests {
     use super::*;
 
+    /// An entry of this size has its own page.
+    const VALUE: &[u8] = &[0; 10_000];
+    const ROOM_FOR_NINE: usize = 10 * VALUE.len();
+
     #[test]
     fn memory_is_bounded_and_the_disk_is_untouched_below_the_bound() {
         let parent = tempfile::tempdir().unwrap();
         let parents = vec![parent.path().join("missing"), parent.path().to_owned()];
-        let mut map = SpillMap::new(100 * (ENTRY_BYTES + 8), parents);
+        let mut map = SpillMap::new(ROOM_FOR_NINE, parents);
         map.kept_free_bytes = 0;
-        for number in 0..1_000_u32 {
-            let bytes = Bytes::from(number.to_be_bytes());
-            map.set(bytes.clone(), Some(bytes));
-            assert!(map.memory.len() <= 100);
-            assert_eq!(map.disk.is_some(), number >= 100);
+        for number in 0..100_u32 {
+            map.set(&number.to_be_bytes(), Some(VALUE));
+            assert!(map.memory.starting_at(&[]).count() <= 9);
+            assert_eq!(map.disk.is_some(), number >= 9);
         }
-        assert_eq!(map.range([0].into()..[1].into()).flatten().count(), 1_000);
+        assert_eq!(map.range([0].into()..[1].into()).flatten().count(), 100);
     }
 
     #[test]
     fn each_spill_leaves_the_reserve_free() {
         // The disk is short of space from the start, or only after some spills.
-        for short_from in [0, 500_u32] {
+        for short_from in [0, 50_u32] {
             let parent = tempfile::tempdir().unwrap();
             let parents = vec![parent.path().to_owned()];
-            let mut map = SpillMap::new(99 * (ENTRY_BYTES + 8), parents);
-            for number in 0..1_000_u32 {
+            let mut map = SpillMap::new(ROOM_FOR_NINE, parents);
+            for number in 0..100_u32 {
                 map.kept_free_bytes = if number < short_from { 0 } else { u64::MAX };
-                let bytes = Bytes::from(number.to_be_bytes());
-                map.set(bytes.clone(), Some(bytes));
+                map.set(&number.to_be_bytes(), Some(VALUE));
             }
-            assert_eq!(map.memory.len(), 1_000 - short_from as usize);
-            assert_eq!(map.range([0].into()..[1].into()).flatten().count(), 1_000);
+            let in_memory = map.memory.starting_at(&[]).count();
+            assert_eq!(in_memory, 100 - short_from as usize);
+            assert_eq!(map.range([0].into()..[1].into()).flatten().count(), 100);
             let directories = std::fs::read_dir(parent.path()).unwrap().count();
             assert_eq!(directories, usize::from(short_from > 0));
         }

@@ -342,7 +342,7 @@ impl Rewrite {
         let is_copy = plan.removes_session(original)? || forks.get(original.as_bytes())?.is_some();
         if is_copy {
             // An export may be imported after its id was reused, so the id stays.
-            forks.set(id.as_bytes().into(), Some(b"fork"[..].into()));
+            forks.set(id.as_bytes(), Some(b"fork"));
             let current = rows.session(id).map_err(rows_error)?;
             let names = match current.is_some_and(|it| it.created_ms == event.time_ms) {
                 true => &mut self.kept.forks,
@@ -367,7 +367,7 @@ impl Rewrite {
         };
         let (key, names) = (call_id.as_bytes(), &mut self.kept.sessions_with_late_calls);
         if matches!(fate, Fate::Removed(_)) {
-            open.set(key.into(), is_open.then(|| b"open"[..].into()));
+            open.set(key, is_open.then_some(b"open"));
         } else if names.len() < NAMES_MAX
             && !names.contains(&event.session_id)
             && open.get(key)?.is_some()

@@ -2,6 +2,7 @@ use snakepit_client::StoredEvent;
 use snakepit_storage::codec::stored_event::chain;
 
 use super::*;
+use crate::source::for_replay;
 
 /// A log of two events, and the state of a correct node.
 fn log() -> (Vec<StoredEvent>, NodeState) {
@@ -113,6 +114,7 @@ async fn verdicts(
 ) -> Vec<(bool, String)> {
     let nodes = logs.iter().cloned().map(|(events, state)| NodeLog {
         state,
+        early_events: Some(Box::pin(futures_util::stream::iter(events.clone()).map(Ok))),
         events: Some(Box::pin(futures_util::stream::iter(events).map(Ok))),
         ..Default::default()
     });
@@ -175,6 +177,28 @@ async fn a_shared_replay_hides_no_fault() {
         assert!(found[1].1.contains(expected), "{found:?}");
         assert_eq!([&found[0].1, &found[2].1], ["", ""]);
     }
+}
+
+#[tokio::test]
+async fn nodes_that_share_a_replay_are_read_once_and_at_the_same_time() {
+    let (events, state) = log();
+    let all_are_read = std::sync::Arc::new(tokio::sync::Barrier::new(3));
+    let stream = || {
+        let (all_are_read, events) = (all_are_read.clone(), events.clone());
+        let opening = futures_util::stream::once(async move {
+            all_are_read.wait().await;
+            futures_util::stream::iter(events).map(Ok)
+        });
+        Some(opening.flatten().boxed())
+    };
+    let mut nodes = [(); 3].map(|()| NodeLog {
+        state: state.clone(),
+        early_events: stream(),
+        events: stream(),
+        ..Default::default()
+    });
+    verify_all(&mut nodes, None, None, |_| {}).await;
+    assert!(nodes.iter().all(|node| node.fault.is_none()));
 }
 
 #[tokio::test]

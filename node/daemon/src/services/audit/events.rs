@@ -13,6 +13,9 @@ use crate::request::Requester;
 use crate::services::{Node, Scope};
 use crate::telemetry::access::Kind;
 
+/// Events are passed to the response in batches, which saves a wake-up for every few events.
+type Batches = mpsc::Sender<Result<Vec<cluster::StoredEvent>, Status>>;
+
 /// Records in the node's log who reads which events.
 pub(super) fn record_access(scope: &Scope, request: &ReadEventsRequest) {
     let (from, to) = (request.from_position.max(1), request.to_position);
@@ -75,7 +78,7 @@ async fn check_previous(scope: &Scope, position: u64, hash: bytes::Bytes) -> Res
 pub(super) async fn send(
     scope: &Scope,
     request: ReadEventsRequest,
-    stream: &mpsc::Sender<Result<cluster::StoredEvent, Status>>,
+    stream: &Batches,
 ) -> Result<(), Failure> {
     let node = &scope.node;
     if request.newest_first {
@@ -96,7 +99,7 @@ pub(super) async fn send(
                 hash: hash.to_vec().into(),
                 ..Default::default()
             };
-            let _ = stream.send(Ok(previous)).await;
+            let _ = stream.send(Ok(vec![previous])).await;
         }
     }
     let follow = request.follow;
@@ -104,6 +107,9 @@ pub(super) async fn send(
     let mut applied = node.replica.group.applied_index();
     let _demand = follow.then(|| applied.follow());
     loop {
+        let Ok(room) = stream.reserve().await else {
+            return Ok(());
+        };
         let read = node.replica.read_blocking(move |state| {
             let events = selection.read(state)?;
             Ok((selection, events))
@@ -111,14 +117,8 @@ pub(super) async fn send(
         let (read, events) = read.await?;
         selection = read;
         if let Some(events) = events {
-            for event in events {
-                if stream.send(Ok(stored(event))).await.is_err() {
-                    return Ok(());
-                }
-            }
-            // A scan may find nothing to send for a long time.
-            if stream.is_closed() {
-                return Ok(());
+            if !events.is_empty() {
+                room.send(Ok(events.into_iter().map(stored).collect()));
             }
             continue;
         }
@@ -138,7 +138,7 @@ pub(super) async fn send(
 async fn send_newest(
     node: &Node,
     mut request: ReadEventsRequest,
-    stream: &mpsc::Sender<Result<cluster::StoredEvent, Status>>,
+    stream: &Batches,
 ) -> Result<(), Failure> {
     newest::check(&request).map_err(Failure::Invalid)?;
     while !stream.is_closed() {
@@ -146,9 +146,8 @@ async fn send_newest(
         let search = |state: &StateStore| Ok(newest::search(state, part)?);
         let found = node.replica.read_blocking(search).await?;
         request.limit = request.limit.saturating_sub(found.events.len() as u64);
-        for event in found.events {
-            let _ = stream.send(Ok(stored(event))).await;
-        }
+        let events = found.events.into_iter().map(stored);
+        let _ = stream.send(Ok(events.collect())).await;
         let Some(position) = found.next else { break };
         // The calls of other sessions must not shorten a session's page.
         if request.limit == 0 || !includes_calls(&request) {
@@ -156,7 +155,7 @@ async fn send_newest(
                 position,
                 ..Default::default()
             };
-            let _ = stream.send(Ok(next)).await;
+            let _ = stream.send(Ok(vec![next])).await;
             break;
         }
         request.to_position = position;

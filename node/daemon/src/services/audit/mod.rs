@@ -6,6 +6,7 @@
 
 use std::io;
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use snakepit_machine::{Body, LogBackup};
 use snakepit_proto::cluster::*;
 use tokio::sync::mpsc;
@@ -57,7 +58,8 @@ pub(crate) async fn read_events(
         scope.node.replica.barrier(&scope.context).await?;
     }
     events::record_access(&scope, &request);
-    let (messages, outgoing) = mpsc::channel(MESSAGE_BUFFER);
+    // One batch is read while the one before it is sent.
+    let (messages, outgoing) = mpsc::channel(1);
     tasks::spawn(async move {
         let replica = &scope.node.replica;
         replica.wait_for_latest(&scope.context).await;
@@ -65,7 +67,8 @@ pub(crate) async fn read_events(
             let _ = messages.send(Err(replica.status(failure))).await;
         }
     });
-    Ok((0, Box::pin(ReceiverStream::new(outgoing))))
+    let batches = ReceiverStream::new(outgoing).map_ok(|batch| stream::iter(batch).map(Ok));
+    Ok((0, Box::pin(batches.try_flatten())))
 }
 
 async fn archive_events(

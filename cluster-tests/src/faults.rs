@@ -121,8 +121,9 @@ impl Faults {
     pub(crate) fn lose_unsynced(&self, data: &Path) {
         let records = fs::read(&self.synced).unwrap_or_default();
         let number = |bytes: &[u8]| u64::from_ne_bytes(bytes.try_into().expect("8 bytes"));
-        let records = records.chunks_exact(16);
+        let (records, _) = records.as_chunks::<16>();
         let synced: HashMap<u64, u64> = records
+            .iter()
             .map(|record| (number(&record[..8]), number(&record[8..])))
             .collect();
         truncate(data, &synced).expect("the files of a node that was killed can be changed");

@@ -165,9 +165,10 @@ fn subtree_hash(tree: &impl StoredTree, subtree: Subtree) -> io::Result<Hash> {
             .collect::<io::Result<Vec<_>>>()?
     };
     while let [_, _, ..] = hashes[..] {
-        hashes = hashes
-            .chunks_exact(2)
-            .map(|pair| node_hash(&pair[0], &pair[1]))
+        let (pairs, _) = hashes.as_chunks();
+        hashes = pairs
+            .iter()
+            .map(|[left, right]| node_hash(left, right))
             .collect();
     }
     hashes

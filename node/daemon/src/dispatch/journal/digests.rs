@@ -43,7 +43,8 @@ pub(crate) fn equivalent_digests(call: &ToolCall) -> Vec<Vec<u8>> {
     let is_sent = |name: &&str| call.optional_arguments.contains_key(*name);
     let sent_options: Vec<_> = SEMANTIC_OPTIONS.into_iter().filter(is_sent).collect();
     let mut option_subsets = vec![&[][..]];
-    option_subsets.extend(sent_options.chunks(1).chain(sent_options.chunks_exact(2)));
+    option_subsets.extend(sent_options.chunks(1));
+    option_subsets.extend(sent_options.as_chunks::<2>().0.iter().map(|it| &it[..]));
     option_subsets
         .into_iter()
         .flat_map(|options| {

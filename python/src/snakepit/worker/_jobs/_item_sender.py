@@ -6,7 +6,7 @@ import math
 import threading
 import time
 from itertools import zip_longest
-from typing import Final
+from typing import Final, cast
 
 from snakepit.worker._wire._item_queue import OVERHEAD_BYTES, Item
 from snakepit.worker._wire._outbox import DRAFT_INTERVAL_S, Outbox
@@ -57,7 +57,7 @@ class ItemSender:
                     earlier.append(item[3])
                     continue
                 earlier_bytes = sum(map(len, earlier)) + len(earlier) * (len(item[2]) + OVERHEAD_BYTES)
-                self._send((*item[:5], *earlier), _size(item) + earlier_bytes)
+                self._send(cast("Item", (*item, *earlier)), _size(item) + earlier_bytes)
                 earlier.clear()
 
     def _send(self, item: Item, size: int) -> None:

@@ -117,7 +117,7 @@ impl World {
             false => "ok",
         };
         let end = attempt_end(call_id, outcome, dice.of(&[None, Some(0), Some(100)]));
-        let mut body = commit_jobs(vec![], Some(end).filter(|_| !dice.one_in(4)));
+        let mut body = commit_jobs(vec![], (!dice.one_in(4)).then_some(end));
         body.commit.session_id.clone_from(&job.session_id);
         if dice.one_in(2) {
             body.commit.call = Some(CommittedCall::End(

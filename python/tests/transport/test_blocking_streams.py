@@ -115,6 +115,23 @@ def test_an_error_comes_after_the_earlier_responses(size: int, error: str) -> No
             list(updates)
 
 
+def test_waiting_for_the_headers_sends_the_request_and_loses_nothing() -> None:
+    with serving(handler := Endless()) as endpoints:
+        updates = open_stream(endpoints)
+        updates.index(WAIT_S)
+        assert updates._call._call.headers
+        handler.go_on.set()
+        assert [update.offset for update in updates] == ["first", "second"]
+
+
+def test_an_error_instead_of_the_headers_is_raised_by_the_first_read() -> None:
+    with serving(lambda _, context: context.abort(grpc.StatusCode.NOT_FOUND, "no such job")) as endpoints:
+        updates = open_stream(endpoints)
+        assert updates.index(WAIT_S) == 0
+        with pytest.raises(errors.NotFound, match="no such job"):
+            next(updates)
+
+
 def test_a_silent_stream_times_out() -> None:
     with serving(Endless()) as endpoints, pytest.raises(errors.SnakepitError, match=r"(?i)deadline|time"):
         list(open_stream(endpoints, 0.1))

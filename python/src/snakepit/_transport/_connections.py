@@ -11,6 +11,7 @@ from typing import Any, Generic, Self
 
 import grpc
 
+from snakepit._proto.cluster_v1_pb2 import ReadEventsRequest
 from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S
 from snakepit._transport._base_endpoints import (
     BaseEndpoints,
@@ -171,8 +172,9 @@ class Connections(BaseEndpoints):
         return outcomes
 
     def _streamer(self, target: str, method: Method[Q, A], request: Q) -> Callable[..., Any]:
-        """Tools and jobs use `_http2`, because grpcio hands each response from one thread to another."""
-        if is_small_call_or_job(method, request):
+        """Tools, jobs and log queries use `_http2`, because grpcio hands each response to another thread."""
+        reads_log = isinstance(request, ReadEventsRequest) and not request.follow
+        if reads_log or is_small_call_or_job(method, request):
             channel = self._streams.get(target) or self._open_http2(target, self._streams, WINDOW_BYTES)
             if channel is not None and not channel.is_full:
                 return functools.partial(StreamCall, channel, method)

@@ -8,7 +8,7 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.json_format import MessageToDict
 
@@ -54,6 +54,15 @@ class LogEvent:
     hash: bytes
     data: bytes
 
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any:
+            # Converting `change` costs more than the rest of an event, so its first use does that.
+            if name != "change":
+                raise AttributeError(f"'LogEvent' object has no attribute {name!r}", name=name, obj=self)
+            object.__setattr__(self, name, _change_of(self.data))
+            return self.change
+
     @property
     def fields(self) -> dict[str, Any]:
         """The event's fields as Python values. Values from sealed sessions are encrypted.
@@ -81,14 +90,13 @@ def decode_event(stored: cluster.StoredEvent) -> LogEvent:
     """Decode an event."""
     event = events.Event.FromString(stored.event)
     field = event.WhichOneof("payload") or ""
-    change = MessageToDict(getattr(event, field), preserving_proto_field_name=True) if field else {}
-    return LogEvent(
+    decoded = LogEvent(
         position=event.position,
         time=datetime.fromtimestamp(event.time_ms / 1000, UTC),
         session_id=event.session_id,
         revision=event.revision,
         kind=_KINDS.get(field, ""),
-        change=change,
+        change={},
         cause=from_message(
             Cause, event.cause, principal=event.principal.name, principal_verified=event.principal.verified
         ),
@@ -97,6 +105,14 @@ def decode_event(stored: cluster.StoredEvent) -> LogEvent:
         hash=stored.hash,
         data=stored.event,
     )
+    object.__delattr__(decoded, "change")
+    return decoded
+
+
+def _change_of(data: bytes) -> dict[str, Any]:
+    event = events.Event.FromString(data)
+    field = event.WhichOneof("payload")
+    return MessageToDict(getattr(event, field), preserving_proto_field_name=True) if field else {}
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,13 +10,13 @@ from typing import Any
 from snakepit._transport._http2 import failure, headers
 from snakepit._transport._http2.call import SENDS_MAX, Call, encode_message
 from snakepit._transport._http2.channel import Channel
-from snakepit._transport._http2.failure import NotBegun
+from snakepit._transport._http2.failure import Failure, NotBegun
 from snakepit._transport._http2.link import Link
 from snakepit._transport._methods import HISTORY, Headers, Metadata, Method
 
 
 class StreamCall:
-    """Sends its request at the first read. `channel` must have been opened with `WINDOW_BYTES`.
+    """Sends its request when it is first used. `channel` must have been opened with `WINDOW_BYTES`.
 
     The reader's own thread reads the socket. While the reader is busy, the channel's thread answers pings.
     """
@@ -37,6 +37,8 @@ class StreamCall:
         self._sends = 0
         self._data = bytearray()
         self._call: Call | None = None
+        # The response or the Failure that came while waiting for the headers.
+        self._early: Any = None
         # Borrowed until the call is done.
         self._link: Link | None = None
         # Held by the thread that uses the link. Only readers wait for it, so finalizers can cancel.
@@ -47,14 +49,24 @@ class StreamCall:
     def __next__(self) -> Any:
         """The next response. Raises Failure. Ctrl-C or a timeout of gevent only ends the wait for it."""
         with self._lock:
-            while (response := self._read()) is None:
-                if (link := self._link) is None or self._call is None:
+            response, self._early = self._early, None
+            if isinstance(response, Failure):
+                raise response
+            while response is None and (response := self._read()) is None:
+                if not self._wait():
                     raise StopIteration
-                link.poll(min(self._call.deadline, link.connection.keepalive_at()) - time.monotonic())
             return response
 
     def initial_metadata(self) -> Metadata:
-        """The only header that matters for these streams. Call it after a read."""
+        """Wait for the headers, and return the only one that matters for these streams."""
+        with self._lock:
+            try:
+                while self._early is None and not (self._call and self._call.headers):
+                    self._early = self._read()
+                    if self._call and not self._call.headers and not self._wait():
+                        break
+            except Failure as error:
+                self._early = error
         return () if self._call is None else headers.find(self._call.headers, HISTORY)
 
     def cancel(self) -> None:
@@ -93,6 +105,13 @@ class StreamCall:
             self._is_cancelled = True
             self._exchange()
             raise
+
+    def _wait(self) -> bool:
+        """Wait for the socket or the next time limit. Returns False if the call is done."""
+        if (link := self._link) is None or self._call is None:
+            return False
+        link.poll(min(self._call.deadline, link.connection.keepalive_at()) - time.monotonic())
+        return True
 
     def _send(self) -> Call:
         path, metadata, request = self._request

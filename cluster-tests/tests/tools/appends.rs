@@ -26,15 +26,16 @@ use snakepit_proto::worker::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
-use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Request, Status, Streaming};
 
 const JOB: &str = "job";
+const UNSENT_MAX: usize = 1024;
 
 /// A worker that has received the first attempt of a workflow.
 struct Worker {
-    outgoing: mpsc::UnboundedSender<from_worker::Message>,
+    outgoing: mpsc::Sender<from_worker::Message>,
     incoming: Streaming<ToWorker>,
     call: worker::Call,
     _heartbeats: AbortOnDropHandle<()>,
@@ -59,9 +60,11 @@ impl Worker {
             credits: 1,
             ..Hello::default()
         };
-        let (outgoing, messages) = mpsc::unbounded_channel();
-        outgoing.send(from_worker::Message::Hello(hello)).unwrap();
-        let messages = UnboundedReceiverStream::new(messages).map(|message| FromWorker {
+        let (outgoing, messages) = mpsc::channel(UNSENT_MAX);
+        outgoing
+            .try_send(from_worker::Message::Hello(hello))
+            .unwrap();
+        let messages = ReceiverStream::new(messages).map(|message| FromWorker {
             message: Some(message),
         });
         let channel = cluster.channel(node).await;
@@ -128,7 +131,9 @@ impl Worker {
             ..Results::default()
         };
         // If the node has closed the stream, the next read says why.
-        let _ = self.outgoing.send(from_worker::Message::Results(results));
+        let _ = self
+            .outgoing
+            .try_send(from_worker::Message::Results(results));
     }
 
     /// Send appends in one message, and wait for their answers.
@@ -167,9 +172,9 @@ impl Worker {
     }
 }
 
-async fn beat(outgoing: mpsc::UnboundedSender<from_worker::Message>) {
+async fn beat(outgoing: mpsc::Sender<from_worker::Message>) {
     let heartbeat = || from_worker::Message::Heartbeat(Heartbeat::default());
-    while outgoing.send(heartbeat()).is_ok() {
+    while outgoing.send(heartbeat()).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }

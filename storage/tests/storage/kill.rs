@@ -18,7 +18,7 @@ fn child() {
     };
     let log = LogStore::open(Path::new(&dir)).unwrap();
     let state = StateStore::open(Path::new(&dir)).unwrap();
-    for index in 0.. {
+    for index in 0..=u64::MAX {
         wait(|callback| log.append(vec![entry_of(1, index, 2_000)], callback));
         let create = create(&format!("s{index}"), 60_000);
         state

@@ -74,7 +74,7 @@ async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
 
     let acknowledged = AtomicU64::new(0);
     let load = async {
-        for number in 0.. {
+        for number in 0..=i32::MAX {
             // The first writes make a base due. Later ones are small and rare, so that a slow machine gives the same size.
             let (length, pause_ms) = if number < 150 { (1_000, 5) } else { (1, 200) };
             let value = random_text(length);

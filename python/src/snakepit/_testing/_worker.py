@@ -28,6 +28,7 @@ from snakepit._transport import _methods
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
 from snakepit._values import _detail_texts, _table_types, _tool_errors
 from snakepit.worker._calls import _outcome
+from snakepit.worker._calls._appends import Append
 from snakepit.worker._calls._invocation import CHUNK_CREDITS_DEFAULT, Invocation, SyncCredits
 from snakepit.worker._calls._outcome import CANCELLED
 from snakepit.worker._execution._call_context import CallContexts
@@ -35,7 +36,6 @@ from snakepit.worker._execution._instances import Instances
 from snakepit.worker._jobs._hazards import FAILED_STEP, WARNING, early_warning
 from snakepit.worker._runner import Runner
 from snakepit.worker._runtime._tool_loop import ToolLoop
-from snakepit.worker._wire._appends import Append
 from snakepit.worker._wire._item_queue import Item, fill_progress
 from snakepit.worker._workflows import _mistakes
 

@@ -52,8 +52,7 @@ class BaseEndpoints(ABC):
 
     A call goes to the nodes in turn until one accepts it, always with the same request id. With `spread`,
     successive calls begin at successive nodes, otherwise at the node that answered last. Calls with one
-    response use `_http2`, and so do the streams of jobs and the blocking streams of tools and
-    log queries. Other streams use grpcio.
+    response use `_http2`, and so do the streams of jobs and blocking log queries. Other streams use grpcio.
     """
 
     def __init__(

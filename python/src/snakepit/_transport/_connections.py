@@ -17,7 +17,6 @@ from snakepit._transport._base_endpoints import (
     BaseEndpoints,
     BaseStream,
     Pending,
-    is_small_call_or_job,
     log_index,
     stub_of,
 )
@@ -27,7 +26,7 @@ from snakepit._transport._http2.channel import Channel
 from snakepit._transport._http2.dialer import can_dial
 from snakepit._transport._http2.failure import Failure, NotBegun
 from snakepit._transport._http2.stream import StreamCall
-from snakepit._transport._methods import A, Headers, Metadata, Method, Q
+from snakepit._transport._methods import STREAM_JOB, A, Headers, Metadata, Method, Q
 from snakepit._transport._tool_frames import FrameChannel
 from snakepit.errors import Invalid
 
@@ -172,9 +171,12 @@ class Connections(BaseEndpoints):
         return outcomes
 
     def _streamer(self, target: str, method: Method[Q, A], request: Q) -> Callable[..., Any]:
-        """Tools, jobs and log queries use `_http2`, because grpcio hands each response to another thread."""
+        """Jobs and log queries use `_http2`, because grpcio hands each response to another thread.
+
+        While the program holds the GIL, nothing answers the node's pings. Only these streams always resume.
+        """
         reads_log = isinstance(request, ReadEventsRequest) and not request.follow
-        if reads_log or is_small_call_or_job(method, request):
+        if reads_log or method.path == STREAM_JOB.path:
             channel = self._streams.get(target) or self._open_http2(target, self._streams, WINDOW_BYTES)
             if channel is not None and not channel.is_full:
                 return functools.partial(StreamCall, channel, method)

@@ -21,6 +21,7 @@ from snakepit._transport import _trace_context
 from snakepit._values import _detail_texts, _encoding, _table_types, _tool_errors
 from snakepit.errors import Exhausted, Invalid
 from snakepit.worker._calls import _failure_log, _outcome, _sealed_errors
+from snakepit.worker._calls._appends import AppendSink
 from snakepit.worker._calls._callbacks import Callbacks
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._calls._telemetry import Telemetry
@@ -34,7 +35,6 @@ from snakepit.worker._host._constructor import Creations
 from snakepit.worker._jobs import _attempts, _former_records, _hazards, _items
 from snakepit.worker._runtime import _stray_errors
 from snakepit.worker._runtime._tool_loop import ToolLoop
-from snakepit.worker._wire._appends import AppendSink
 from snakepit.worker._wire._outbox import Outbox
 
 

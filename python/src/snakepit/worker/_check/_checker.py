@@ -13,6 +13,7 @@ from snakepit._client._session import Session
 from snakepit._proto.session_v1_pb2 import LoadJournalResponse
 from snakepit._proto.worker_v1_pb2 import JobVerdict, OpenJob
 from snakepit._transport import _methods
+from snakepit.worker._calls._appends import Append
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._check import _retyped_steps, _signatures, _stored_results
 from snakepit.worker._check._guard import EffectRefused, Guard
@@ -24,7 +25,6 @@ from snakepit.worker._jobs import _former_records
 from snakepit.worker._runner import Runner
 from snakepit.worker._runtime._settings import MESSAGE_BYTES_MAX
 from snakepit.worker._runtime._tool_loop import ToolLoop
-from snakepit.worker._wire._appends import Append
 from snakepit.worker._workflows import _mistakes
 from snakepit.worker._workflows._attempt import Attempt
 from snakepit.worker._workflows._branches import Guess

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import Literal
 
 from snakepit._proto.worker_v1_pb2 import Call, Cancel, FromWorker, Goodbye
+from snakepit.worker._calls._appends import Appends
 from snakepit.worker._calls._invocation import (
     CHUNK_CREDITS_DEFAULT,
     ON_LOOP,
@@ -27,7 +28,6 @@ from snakepit.worker._scheduling._shared_slots import SharedSlots
 from snakepit.worker._scheduling._shared_thread import SharedThread
 from snakepit.worker._scheduling._sweep import Sweep
 from snakepit.worker._scheduling._table import CallTable
-from snakepit.worker._wire._appends import Appends
 from snakepit.worker._wire._frames import FrameStream
 from snakepit.worker._wire._outbox import Outbox
 

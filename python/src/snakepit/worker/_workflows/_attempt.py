@@ -13,12 +13,12 @@ from snakepit._running import warn_once, workflow_body
 from snakepit._tools._durable import RetryLater, mark_final
 from snakepit._values import _argument_types
 from snakepit.errors import Invalid, Refused
+from snakepit.worker._calls._appends import AppendSink
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._jobs import _former_records
 from snakepit.worker._jobs._attempts import Unfinished, leaves
 from snakepit.worker._runtime import _output
 from snakepit.worker._runtime._tool_loop import ToolLoop
-from snakepit.worker._wire._appends import AppendSink
 from snakepit.worker._wire._outbox import Outbox
 from snakepit.worker._workflows import _mistakes
 from snakepit.worker._workflows._body import Body

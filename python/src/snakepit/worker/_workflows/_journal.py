@@ -20,9 +20,9 @@ from snakepit._transport._methods import A, Method, Q
 from snakepit._values._encoding import URL_PREFIX
 from snakepit.errors import Conflict, DataLoss, Invalid, SnakepitError
 from snakepit.worker._calls import _archived
+from snakepit.worker._calls._appends import Append, AppendSink
 from snakepit.worker._calls._callbacks import request_id
 from snakepit.worker._calls._invocation import Invocation
-from snakepit.worker._wire._appends import Append, AppendSink
 from snakepit.worker._workflows import _mistakes, _outcomes
 from snakepit.worker._workflows._committer import COMMITTER
 from snakepit.worker._workflows._loop import RunningLoop

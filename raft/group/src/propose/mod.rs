@@ -4,5 +4,6 @@
 pub(crate) mod eager_claim;
 pub(crate) mod expiry;
 pub(crate) mod forward;
+mod pacing;
 pub(crate) mod proposer;
 pub(crate) mod queue;

@@ -21,6 +21,7 @@ use crate::options::RaftOptions;
 use crate::peers::leadership::Leadership;
 use crate::peers::reports::Reports;
 use crate::propose::forward::Forwarder;
+use crate::propose::pacing::Pacing;
 use crate::propose::queue::CommandBatch;
 use crate::runtime::{self, StateBackend, planted};
 use crate::store::Raft;
@@ -45,6 +46,10 @@ impl Attempt {
             result: Err(ProposeFailure::NotDone),
         }
     }
+}
+
+fn count_commands<'a>(batches: impl IntoIterator<Item = &'a CommandBatch>) -> usize {
+    batches.into_iter().map(|batch| batch.commands.len()).sum()
 }
 
 enum ProposeFailure {
@@ -72,7 +77,8 @@ impl Proposer {
     /// Run until the node stops. Then waiting batches fail as not done, and batches in flight fail with an unknown
     /// outcome.
     pub(crate) async fn run(mut self) {
-        let mut in_flight: FuturesUnordered<BoxFuture<'static, Attempt>> = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
+        let mut pacing = Pacing::default();
         let mut retries: VecDeque<CommandBatch> = VecDeque::new();
         let mut retry_at: Option<runtime::Instant> = None;
         loop {
@@ -80,27 +86,36 @@ impl Proposer {
             let is_stalled = !in_flight.is_empty() && self.reports.clock.has_overdue_entry();
             let has_capacity =
                 !is_stalled && in_flight.len() < self.options.proposals_in_flight_max;
-            if has_capacity && retry_at.is_none() && !retries.is_empty() {
+            let is_due = has_capacity && retry_at.is_none() && !retries.is_empty();
+            let wants_more =
+                is_due && !in_flight.is_empty() && count_commands(&retries) < pacing.commands_min();
+            if is_due && !wants_more {
                 if let Some(end_ms) = self.outage_to_end() {
                     self.end_outage(end_ms).await;
                 }
                 let batches = self.next_batches(&mut retries);
-                in_flight.extend(self.start_attempt(batches));
+                pacing.record_start(count_commands(&batches));
+                let start = runtime::Instant::now();
+                let attempt = self.start_attempt(batches);
+                in_flight.extend(attempt.map(|it| async move { (it.await, start) }));
                 continue;
             }
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => break,
-                Some(attempt) = in_flight.next(), if !in_flight.is_empty() => {
+                Some((attempt, start)) = in_flight.next(), if !in_flight.is_empty() => {
+                    if attempt.result.is_ok() {
+                        pacing.record_commit(start.elapsed());
+                    }
                     let failed = finish_attempt(attempt);
                     if !failed.is_empty() {
                         retries.extend(failed);
                         retry_at = Some(runtime::Instant::now() + self.leadership.retry_after());
                     }
                 }
-                first = self.queue.recv(), if has_capacity && retries.is_empty() => {
-                    let Some(first) = first else { break };
-                    retries.push_back(first);
+                batch = self.queue.recv(), if wants_more || (has_capacity && retries.is_empty()) => {
+                    let Some(batch) = batch else { break };
+                    retries.push_back(batch);
                     retry_at = None;
                 }
                 () = self.leadership.changed(), if retry_at.is_some() || is_stalled => retry_at = None,

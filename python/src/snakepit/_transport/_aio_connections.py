@@ -139,7 +139,7 @@ class AsyncConnections(BaseEndpoints):
             except grpc.RpcError as error:
                 return error
 
-        return await asyncio.gather(*(send(*each) for each in requests))
+        return list(await asyncio.gather(*(send(*each) for each in requests)))
 
     def _streamer(self, target: str, method: Method[Q, A], request: Q) -> Callable[..., Any]:
         """Jobs use `_http2`, which is faster, but can't answer pings while the program blocks its loop.

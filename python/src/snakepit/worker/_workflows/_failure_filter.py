@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import traceback
 from collections.abc import Callable, Mapping
 from datetime import date, timedelta
 from enum import Enum
@@ -91,16 +92,28 @@ def credentials(error: BaseException) -> set[str]:
     errors = [error]
     seen = {id(error)}
     for each in errors:
-        with contextlib.suppress(Exception):
-            request: Any = getattr(each, "request", None) or getattr(each, "request_info", each)
-            sent = {"url": str(request.url), **({} if request is each else request.headers)}
-            found |= set(_RANDOM_WORD.findall(str(sent))) - set(_RANDOM_WORD.findall(str(redact_value(sent))))
+        for request in _requests_of(each):
+            with contextlib.suppress(Exception):
+                sent = {"url": str(request.url), **({} if request is each else request.headers)}
+                words = set(_RANDOM_WORD.findall(str(sent)))
+                found |= words - set(_RANDOM_WORD.findall(str(redact_value(sent))))
         members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
         for other in (each.__cause__, each.__context__, *members):
             if other is not None and id(other) not in seen:
                 seen.add(id(other))
                 errors.append(other)
     return found
+
+
+def _requests_of(error: BaseException) -> list[Any]:
+    """The objects that may be its request. OpenAI's errors have a copy without the key, unlike its frames."""
+    requests = []
+    with contextlib.suppress(Exception):
+        requests.append(getattr(error, "request", None) or getattr(error, "request_info", error))
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        if "request" in frame.f_code.co_varnames and not is_own(str(frame.f_globals.get("__name__"))):
+            requests.append(frame.f_locals.get("request"))
+    return requests
 
 
 def _map(value: Any, convert: Callable[[Any], Any], message: str = "") -> Any:

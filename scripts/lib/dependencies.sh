@@ -46,16 +46,10 @@ write_dependencies() {
     fi
 }
 
-# The files in target/debug that belong to the registry's crates in the lock file.
-# Each build has a folder .fingerprint/CRATE-HASH, and the same hash in the names of its other files.
+# The folders in target/debug that belong to the registry's crates in the lock file. All builds of a crate are in build/CRATE.
 dependency_files() {
-    (cd "$target/debug" && find .fingerprint build deps -mindepth 1 -maxdepth 1) | awk -F'"' '
-        NR == FNR {
-            if (/^name = /) name = $2
-            if (/^source = "registry\+/) is_external[".fingerprint/" name] = 1
-            next
-        }
-        { hash = stem = $0; sub(/.*-/, "", hash); sub(/\..*/, "", hash); sub(/-[^-]*$/, "", stem) }
-        stem in is_external { is_kept[hash] = 1 }
-        hash in is_kept' Cargo.lock -
+    local name
+    awk -F'"' '/^name = /{ name = $2 } /^source = "registry\+/{ print name }' Cargo.lock | sort -u | while read -r name; do
+        [ ! -d "$target/debug/build/$name" ] || echo "build/$name"
+    done
 }

@@ -68,8 +68,8 @@ def stored(monkeypatch):
     found = []
     encode = StepResults.encode
 
-    def spy(self, value):
-        result, delivered = encode(self, value)
+    def spy(self, value, **options):
+        result, delivered = encode(self, value, **options)
         found.extend((result.value.value, rest := result.binary_value))
         with contextlib.suppress(zlib.error):
             while rest:

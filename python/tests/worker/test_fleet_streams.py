@@ -50,7 +50,7 @@ def test_each_slot_moves_as_soon_as_it_is_free(node: FakeNode, tmp_path: Path, e
     calls = [first.start(old), second.start(old)]
     end(old)
     new = next_link(node)
-    assert (new.hello.revision, new.hello.slots, new.hello.credits) == (5, 1, old.hello.credits)
+    assert (new.hello.revision, new.hello.slots, new.hello.credits) == (6, 1, old.hello.credits)
     new.call_many([(tool, {"gate": it.path}) for it in later])
     for slots, earlier in enumerate((first, second), 1):
         later[slots - 1].wait()

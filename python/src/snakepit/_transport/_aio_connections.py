@@ -19,7 +19,6 @@ from snakepit._transport._base_endpoints import (
     BaseEndpoints,
     BaseStream,
     Pending,
-    is_small_call_or_job,
     log_index,
     stub_of,
 )
@@ -146,7 +145,8 @@ class AsyncConnections(BaseEndpoints):
 
         The node then closes the connection. Only the stream of a job can always continue after that.
         """
-        if not is_small_call_or_job(method, request) or self._wants_grpcio or not can_dial(target):
+        may_be_job = isinstance(request, ExecuteToolRequest) or method.path == _methods.STREAM_JOB.path
+        if not may_be_job or request.ByteSize() >= LARGE_BYTES or self._wants_grpcio or not can_dial(target):
             return super()._streamer(target, method, request)
         channels = self._channels.get(asyncio.get_running_loop()) or self._add_loop()
         if (channel := channels.streams.get(target)) is None:

@@ -219,12 +219,6 @@ class BaseEndpoints(ABC):
         """The function of grpcio that sends this method to this node."""
 
 
-def is_small_call_or_job(method: Method[Q, A], request: Q) -> bool:
-    """Whether a request opens the stream of a tool or a job, and needs no extra time on a slow link."""
-    is_call_or_job = isinstance(request, ExecuteToolRequest) or method.path == _methods.STREAM_JOB.path
-    return is_call_or_job and request.ByteSize() < LARGE_BYTES
-
-
 def stub_of(channel: Any, method: Method[Q, A], *, streamed: bool) -> Any:
     """The function that sends a method over a channel of grpcio."""
     return (channel.unary_stream if streamed else channel.unary_unary)(

@@ -96,6 +96,12 @@ def with_openai(secret):
     openai.OpenAI(base_url=f"{URL}/echo", api_key=secret, max_retries=0).models.list()
 
 
+@case(lambda error: [error.code])
+def with_openai_stream(secret):
+    client = openai.OpenAI(base_url=f"{URL}/echo/stream", api_key=secret, max_retries=0)
+    list(client.chat.completions.create(model="model", messages=[], stream=True))
+
+
 @case(lambda error: [error.response["Error"]["Code"], error.operation_name])
 def with_botocore(secret):
     botocore.session.Session().create_client(

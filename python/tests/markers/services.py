@@ -26,7 +26,9 @@ class Busy(BaseHTTPRequestHandler):
         body = json.dumps({"code": "busy", "message": echo})
         if token := self.headers["X-Amz-Security-Token"]:
             body = f"<Error><Code>ExpiredToken</Code><Token-0>{token}</Token-0></Error>"
-        self.send_response(503)
+        if is_stream := "/stream/" in self.path:
+            body = f'data: {{"error": {body}}}\n\n'
+        self.send_response(200 if is_stream else 503)
         self.send_header("Retry-After", "3")
         self.send_header("Set-Cookie", "id=MARK0cookie0")
         self.send_header("Content-Length", str(len(body)))

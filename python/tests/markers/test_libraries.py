@@ -25,6 +25,7 @@ HANDLED = {
     "with_bad_header": ["LocalProtocolError", "GET"],
     "with_urllib": ["HTTPError", 503, "3"],
     "with_openai": ["InternalServerError", *RESPONSE, 503, "busy", "busy"],
+    "with_openai_stream": ["APIError", "busy"],
     "with_botocore": ["ClientError", "ExpiredToken", "ListBuckets"],
     "with_pydantic": ["ValidationError", ["int_parsing", 0]],
     "with_settings": ["ValidationError", ["missing", "shop_region"]],

@@ -111,8 +111,12 @@ def _requests_of(error: BaseException) -> list[Any]:
     with contextlib.suppress(Exception):
         requests.append(getattr(error, "request", None) or getattr(error, "request_info", error))
     for frame, _ in traceback.walk_tb(error.__traceback__):
-        if "request" in frame.f_code.co_varnames and not is_own(str(frame.f_globals.get("__name__"))):
-            requests.append(frame.f_locals.get("request"))
+        names = (*frame.f_code.co_varnames, *frame.f_code.co_cellvars)
+        if ("request" in names or "response" in names) and not is_own(str(frame.f_globals.get("__name__"))):
+            with contextlib.suppress(Exception):
+                requests.append(frame.f_locals.get("request"))
+                # An error in the middle of a stream has only the response.
+                requests.append(frame.f_locals["response"].request)
     return requests
 
 

@@ -331,6 +331,7 @@ class Runner:
 
 
 def _exception_result(invocation: Invocation, error: BaseException, start_ns: int) -> Result:
+    error = _attempts.wait_for_provider(error, invocation) or error
     if isinstance(error, _attempts.Unfinished):
         elapsed_us = (time.perf_counter_ns() - start_ns) // 1000
         return Result(sequence=invocation.sequence, error=error.error, execution_time_us=elapsed_us)

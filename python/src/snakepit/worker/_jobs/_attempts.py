@@ -14,6 +14,7 @@ from snakepit._values._durations import to_ms
 from snakepit.errors import CircuitOpen, Invalid, Refused
 from snakepit.worker._calls import _failure_log
 from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._jobs import _provider_waits
 
 
 class Unfinished(BaseException):
@@ -84,6 +85,21 @@ def add_wishes(message: ToolError, error: BaseException, invocation: Invocation)
         _add_attributes(message, cause)
 
 
+def wait_for_provider(error: BaseException, invocation: Invocation) -> Unfinished | None:
+    """The end of an attempt that a model provider has refused for now. Workflows wait in their steps."""
+    is_stopped = invocation.stop_request is not None and invocation.stop_request.is_set
+    if invocation.job is None or invocation.entry.is_workflow or is_stopped:
+        return None
+    if not (answer := _provider_waits.answer_of(leaves(error), invocation)):
+        return None
+    wishes = ToolError()
+    add_wishes(wishes, error, invocation)
+    asked_ms = wishes.retry_after_ms if wishes.HasField("retry_after_ms") else None
+    if (wake_ms := _provider_waits.plan(invocation, asked_ms)) is None:
+        return Unfinished("blocked", f"blocked: {_provider_waits.blocked_reason(answer)}")
+    return Unfinished("waiting", _provider_waits.waiting_reason(answer), wake_ms=wake_ms)
+
+
 def leaves(error: BaseException) -> list[BaseException]:
     """The exceptions in a group, such as that of a `TaskGroup`, or else the exception itself."""
     if isinstance(error, BaseExceptionGroup):
@@ -100,13 +116,13 @@ def _add_attributes(message: ToolError, error: BaseException) -> None:
         if isinstance(after_s, timedelta):
             after_s = after_s.total_seconds()
         elif isinstance(after_s, str):
-            after_s = _seconds_in_header(after_s)
+            after_s = seconds_in_header(after_s)
         # For an open circuit, 0 means that the time is not known.
         if after_s is not None and (after_s or not isinstance(error, CircuitOpen)):
             message.retry_after_ms = max(message.retry_after_ms, to_ms("retry_after_s", after_s))
 
 
-def _seconds_in_header(text: str) -> float:
+def seconds_in_header(text: str) -> float:
     """The pause that the value of a header Retry-After asks for. It is a number or a date."""
     with contextlib.suppress(ValueError):
         return float(text)

@@ -52,7 +52,8 @@ def check(invocation: Invocation, result: Result) -> None:
     """Warn of the hazards of an attempt that ends with this result."""
     trail = invocation.steps.trail
     is_suspended = result.error.HasField("wait")
-    if not is_suspended and result.error.postpone and trail.finished and not trail.has_run_step:
+    is_polling = result.error.postpone and not is_suspended and not result.error.HasField("suspension")
+    if is_polling and trail.finished and not trail.has_run_step:
         names = _list(name for name, _ in trail.finished.copy().values())
         warn(
             invocation,

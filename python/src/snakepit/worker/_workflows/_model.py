@@ -79,6 +79,8 @@ class Retry:
 
     delay_ms: int | None = None
     is_polling: bool = False
+    # If it waits for a model provider: what the job's reason shows of the provider's answer.
+    answer: str = ""
 
 
 @dataclass(slots=True)
@@ -248,8 +250,9 @@ class StepCall(Operation):
 
     @property
     def due_ms(self) -> int:
-        """When it may run."""
-        return 0 if self.retry is None else self.retry.deadline_ms
+        """When it may run. A job that it has blocked tries again as soon as it is resumed."""
+        retry = self.retry
+        return 0 if retry is None or (retry.blocks and not self.has_just_failed) else retry.deadline_ms
 
     @property
     def effect_key(self) -> str:
@@ -299,6 +302,10 @@ class Entry:
     tries = 0
     failures = 0
     is_polling = False
+    # See `Retry.answer`. Also the time of the first such refusal in a row, and whether this one blocks.
+    answer = ""
+    refused_ms = 0
+    blocks = False
     # After a step's failed try: see `_nested_calls`.
     key_reads: Sequence[str] = ()
     # The code that wrote it, if that is known.

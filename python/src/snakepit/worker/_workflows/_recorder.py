@@ -9,6 +9,7 @@ from typing import Final, NoReturn, cast
 from snakepit._running import warn_once
 from snakepit._signals import SKIPPED
 from snakepit.worker._calls import _archived
+from snakepit.worker._jobs import _provider_waits
 from snakepit.worker._workflows._branches import Guess
 from snakepit.worker._workflows._cuts import Remainder
 from snakepit.worker._workflows._model import (
@@ -220,7 +221,9 @@ class Recorder:
         if step.is_cancelled or (not retry.is_polling and previous.failures >= step.retries):
             return None
         delay_ms = retry.delay_ms
-        if delay_ms is None:
+        if retry.answer:
+            delay_ms = _provider_waits.pause_ms(delay_ms, step.retry_delay_ms, previous.tries)
+        elif delay_ms is None:
             doublings = min(40, previous.tries if retry.is_polling else previous.failures)
             delay_ms = min(step.retry_delay_ms << doublings, max(step.retry_delay_ms, _BACKOFF_MS_MAX))
         entry = Entry("retry", outcome=outcome, deadline_ms=min(NEVER, self._journal.now_ms() + delay_ms))
@@ -229,6 +232,9 @@ class Recorder:
             entry.failures = failures
         if retry.is_polling:
             entry.is_polling = True
+        if retry.answer:
+            entry.answer, entry.refused_ms = retry.answer, previous.refused_ms or self._journal.now_ms()
+            entry.blocks = self._journal.now_ms() - entry.refused_ms >= _provider_waits.WAIT_MS_MAX
         return entry
 
     def _is_busy(self, blocker: Operation | None) -> bool:
@@ -353,6 +359,11 @@ class Recorder:
         reason = f"waits for {' or '.join(sorted(reasons)[:3])}"
         if any(isinstance(it, Wait) and it.has_skipped for it in awaited):
             reason += f", and {SKIPPED}"
+        for retry in (it.retry for it in awaited if isinstance(it, StepCall)):
+            if retry is not None and retry.answer:
+                if retry.blocks:
+                    raise Abort(Verdict("blocked", _provider_waits.blocked_reason(retry.answer)))
+                reason = _provider_waits.waiting_reason(retry.answer)
         if any(it.needs_archive for it in awaited):
             reason = _archived.WAITS
         raise Abort(Verdict("waiting", reason, seen=poll.position, wake_ms=due_ms))

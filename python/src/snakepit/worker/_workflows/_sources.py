@@ -58,6 +58,11 @@ class Sources:
             entry.sources = sorted(others)
             self.note(entry)
 
+    @property
+    def has_sealed(self) -> bool:
+        """Whether any of them is sealed."""
+        return bool(self._sealed)
+
     def may_hide(self, operation: Operation) -> bool:
         """Whether `hidden_arguments` has to look at an operation."""
         return _is_request(operation) if operation.preview is None else bool(self._sealed)

@@ -5,7 +5,7 @@ site_dir: target/site
 # The site has the folders of the repository, so that the same links work in both. The hook adds the pages outside docs/.
 hooks: [scripts/lib/site_pages.py]
 use_directory_urls: false
-watch: [README.md, ARCHITECTURE.md, CONTRIBUTING.md, CHANGELOG.md, python/README.md]
+watch: [README.md, ARCHITECTURE.md, CONTRIBUTING.md, CHANGELOG.md, python/README.md, proto]
 
 strict: true
 validation:
@@ -89,7 +89,6 @@ nav:
       - Worker pools: docs/operations/pools.md
       - Security: docs/operations/security.md
       - Backup and restore: docs/operations/backup.md
-      - Continuous backup: docs/operations/backup-continuous.md
       - Upgrades: docs/operations/upgrade.md
       - Capacity planning: docs/operations/capacity.md
       - Runbooks: docs/operations/operating.md
@@ -106,23 +105,25 @@ nav:
           - Python API: docs/reference/python-api.md
           - HTTP reference: docs/reference/http-api.md
           - MCP reference: docs/reference/mcp-server.md
-          - gRPC API: docs/reference/bridge.md
           - Errors: docs/reference/errors.md
           - Framework integrations: docs/reference/integrations.md
           - Snakepit for Elixir: docs/reference/compatibility.md
       - Behaviour:
           - Workers and scheduling: docs/reference/workers.md
           - Failure handling: docs/reference/failures.md
-          - Backup reference: docs/reference/backups.md
-      - Formats:
+      - Values:
           - Python values: docs/reference/values.md
-          - Wire format and variable types: docs/reference/encoding.md
-          - Worker protocol: docs/reference/worker-protocol.md
-          - Event log format: docs/reference/evidence-format.md
+          - JSON values and variable types: docs/reference/encoding.md
       - Monitoring and performance:
           - Metrics and health checks: docs/reference/metrics.md
           - Telemetry and tracing: docs/reference/telemetry.md
           - Benchmarks: docs/reference/benchmarks.md
+  - Specifications:
+      - gRPC API: proto/bridge.md
+      - Wire format: proto/wire-format.md
+      - Worker protocol: proto/worker-protocol.md
+      - Event log format: proto/evidence-format.md
+      - Backup format: proto/backup-format.md
   - Project:
       - Architecture: ARCHITECTURE.md
       - Design decisions: docs/project/design.md

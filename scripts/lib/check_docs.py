@@ -9,6 +9,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = [
     *ROOT.glob("*.md"),
     *ROOT.glob("docs/**/*.md"),
+    *ROOT.glob("proto/*.md"),
     ROOT / "python/README.md",
     *ROOT.glob("python/examples/*/*.md"),
 ]

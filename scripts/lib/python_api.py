@@ -274,7 +274,8 @@ def _paragraph(text: str) -> str:
     pieces = re.split(r"(``.+?``|`.+?`)", "\n\n".join(filter(None, [first, "\n".join(items)])))
     for number in range(0, len(pieces), 2):
         escaped = re.sub(r"[*\[\]]|\b_|_\b", r"\\\g<0>", pieces[number]).replace("<", "&lt;")
-        pieces[number] = re.sub(r"\bdocs/(\w+/([\w-]+\.md))", r"[\2](../\1)", escaped)
+        pieces[number] = re.sub(r"\bproto/([\w-]+\.md)", r"[\1](../../\g<0>)", escaped)
+        pieces[number] = re.sub(r"\bdocs/(\w+/([\w-]+\.md))", r"[\2](../\1)", pieces[number])
     return "".join(pieces)
 
 

@@ -1,4 +1,4 @@
-//! Follows the runbooks of the page on continuous backup, with its commands unchanged except for their paths.
+//! Follows the runbooks of the page on backups, with its commands unchanged except for their paths.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::continuous::{findings, uploaded};
 use super::dropping::{past, spec, wait_for_problem, wait_until_dropped, write};
 
-const PAGE: &str = "../docs/operations/backup-continuous.md";
+const PAGE: &str = "../docs/operations/backup.md";
 
 /// The folder that stands for `/mnt`.
 struct Mounts(TempDir);
@@ -300,7 +300,7 @@ async fn staging_takes_over_the_archive_only_once_production_is_gone() {
     assert!(refusal.contains("is still running"), "{refusal}");
 
     production.kill(&[1]);
-    mounts.follow(&staging, "Restore", 1);
+    mounts.follow(&staging, "Take over the archive", 1);
     staging.succeed(&["var", "set", "x", "1", "-s", "s"]);
     uploaded(&staging).await;
 }

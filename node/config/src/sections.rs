@@ -133,7 +133,7 @@ settings_struct! {
         /// leader a round trip to the other nodes.
         reads_with_votes: bool = true;
         /// Index of a log entry to apply as a no-op; 0 for none. Use this only for an entry that no node can apply. See
-        /// docs/reference/failures.md#an-entry-that-cannot-be-applied.
+        /// docs/operations/operating.md#an-entry-that-cannot-be-applied.
         skip_entry: u64 = 0, 0..=i64::MAX as u64;
         /// Highest state machine version that this node supports. See docs/operations/upgrade.md.
         machine_version_max: u64 = *VERSIONS.end() as u64, *VERSIONS.start() as u64..=*VERSIONS.end() as u64;
@@ -161,7 +161,7 @@ settings_struct! {
     /// Continuous backup of the event log.
     ArchiveSettings {
         /// Where the leader uploads new events; must be the same on all nodes. If empty, nothing is uploaded. See
-        /// docs/operations/backup-continuous.md. Range: an `s3://` URL, or the absolute path of a shared directory.
+        /// docs/operations/backup.md#continuous-backup. Range: an `s3://` URL, or the absolute path of a shared directory.
         url: String = String::new();
         /// Time between two uploads. If all machines are lost, so are the writes of about this long.
         interval_s: u64 = 60, 1..=3_600;

@@ -180,7 +180,7 @@ impl Serialize for CallsWithTimes<'_> {
     }
 }
 
-/// Serialize all fields of an event that docs/reference/evidence-format.md defines, except `hash` and `bytes`.
+/// Serialize all fields of an event that proto/evidence-format.md defines, except `hash` and `bytes`.
 pub fn put_fields<M: SerializeMap>(
     event: &Event,
     with_values: bool,

@@ -13,7 +13,7 @@
 //! | `resume` | checks that a reader continues the history that it has read |
 //! | `checkpoint` | signed heads of the log's Merkle tree |
 //!
-//! docs/reference/evidence-format.md defines all formats that a verifier reads.
+//! proto/evidence-format.md defines all formats that a verifier reads.
 
 pub mod bases;
 mod batches;

@@ -126,7 +126,7 @@ def size_of(folder: Path) -> int:
     return sum(sizes.values())
 
 
-@examples_of("docs/operations/backup-continuous.md", language="toml")
+@examples_of("docs/operations/backup.md", language="toml")
 def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples: list[Block]) -> None:
     [settings] = examples
     url = f"{tomllib.loads(settings.text)['archive']['url']}&{server.parameters}"

@@ -1,6 +1,6 @@
 """Tests of sessions with real nodes.
 
-They check what docs/reference/bridge.md, docs/reference/encoding.md and docs/operations/security.md promise.
+They check what proto/bridge.md, docs/reference/encoding.md and docs/operations/security.md promise.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ def runnable_blocks(page: str) -> list[examples.Block]:
 
 def runnable() -> list[str]:
     """The pages of the manual that have such blocks, except for `FIRST_PAGES` and `MODELS`."""
-    manual = [page for page in examples.pages() if page.startswith("docs/") or page == "python/README.md"]
+    manual = [page for page in examples.pages() if page.startswith(("docs/", "proto/", "python/README.md"))]
     return [page for page in manual if page not in (*FIRST_PAGES, MODELS) and runnable_blocks(page)]
 
 

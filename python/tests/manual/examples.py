@@ -10,7 +10,14 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
-_PAGES = ("*.md", "docs/**/*.md", "python/README.md", "python/examples/**/*.md", "cluster-tests/*/README.md")
+_PAGES = (
+    "*.md",
+    "docs/**/*.md",
+    "proto/*.md",
+    "python/README.md",
+    "python/examples/**/*.md",
+    "cluster-tests/*/README.md",
+)
 # Their blocks show signatures and forms of commands, not examples.
 _GENERATED = {"docs/reference/cli.md", "docs/reference/python-api.md"}
 _BLOCK = re.compile(r"^( *)(```+|~~~+)([^\n]*)\n(.*?)^\1\2$", re.DOTALL | re.MULTILINE)

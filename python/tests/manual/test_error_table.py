@@ -96,7 +96,5 @@ def test_python_raises_the_class_of_the_row(row: Row) -> None:
 
 def test_the_api_has_a_row_for_each_header() -> None:
     recorded = set((ROOT / "cluster-tests/interface/headers.txt").read_text().split())
-    documented = re.findall(
-        r"^\| `([\w-]+)` \|", (ROOT / "docs/reference/bridge.md").read_text(), re.MULTILINE
-    )
+    documented = re.findall(r"^\| `([\w-]+)` \|", (ROOT / "proto/bridge.md").read_text(), re.MULTILINE)
     assert recorded - set(documented) == BETWEEN_NODES

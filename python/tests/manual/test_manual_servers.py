@@ -178,7 +178,7 @@ def test_metrics_from_other_machines(
         assert "snakepit_build_info" not in collector.run(curl)
 
 
-@examples_of("docs/operations/backup.md", language="text")
+@examples_of("docs/operations/backup.md", language="text", count=3)
 def test_nightly_backup_and_restore(servers: list[Machine], examples: list[Block]) -> None:
     machine = servers[0]
 

@@ -162,7 +162,7 @@ def test_tutorial(user: User, tmp_path: Path, wheels: list[Path]) -> None:
 @pytest.mark.parametrize("name", runnable())
 def test_page(user: User, tmp_path: Path, installed: Path, name: str) -> None:
     user.environment["PATH"] = f"{installed}/bin{os.pathsep}{user.environment['PATH']}"
-    if name.startswith("docs/") and not creates_project(name):
+    if name != "python/README.md" and not creates_project(name):
         user.environment["PYTHONPATH"] = str(tmp_path)
         (tmp_path / "my_tools.py").write_text(MY_TOOLS)
         user.run("bash", "-ec", BEFORE)

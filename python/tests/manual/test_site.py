@@ -51,7 +51,7 @@ def structure(html: str) -> list[str]:
 
 def test_pages_have_the_same_lists_and_tables_as_on_github(site: Path) -> None:
     github = MarkdownIt("commonmark").enable("table")
-    for page in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")):
+    for page in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("proto/*.md")):
         name = html_name(str(page.relative_to(ROOT)))
         [article] = re.findall(r"<article.*</article>", (site / name).read_text(), re.DOTALL)
         assert structure(article) == structure(github.render(page.read_text())), name

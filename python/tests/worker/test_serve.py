@@ -286,7 +286,7 @@ def test_async(nodes: LocalCluster) -> None:
 
 @needs_nodes
 def test_documented_protocol(nodes: LocalCluster) -> None:
-    """Follow docs/guides/offers.md with only the generated schema."""
+    """Follow proto/worker-protocol.md with only the generated schema."""
     to_node: queue.SimpleQueue[wire.FromWorker | None] = queue.SimpleQueue()
     channel = grpc.insecure_channel(nodes.endpoints[0], options=(("grpc.enable_http_proxy", 0),))
     connect = worker_v1_pb2_grpc.WorkerServiceStub(channel).Connect

@@ -1,4 +1,4 @@
-//! Exports of events, and their manifests. docs/reference/evidence-format.md describes the format.
+//! Exports of events, and their manifests. proto/evidence-format.md describes the format.
 
 mod form;
 mod format;

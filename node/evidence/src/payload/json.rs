@@ -1,4 +1,4 @@
-//! Changes as JSON. The schema defines the fields, and docs/reference/evidence-format.md their format.
+//! Changes as JSON. The schema defines the fields, and proto/evidence-format.md their format.
 
 use serde::ser::{Error as _, SerializeMap, SerializeSeq};
 use serde::{Serialize, Serializer};

@@ -1,5 +1,5 @@
 //! Decodes the arguments and results that events hold as bytes. Verifiers repeat this for whatever a client has sent, so
-//! the rules in docs/reference/evidence-format.md cover all bytes, and never change.
+//! the rules in proto/evidence-format.md cover all bytes, and never change.
 
 use miniz_oxide::inflate::{TINFLStatus, decompress_to_vec_zlib_with_limit};
 use prost::Message as _;

@@ -1,4 +1,4 @@
-//! Receipts: the events of one session, with proofs that anyone can check offline. docs/reference/evidence-format.md
+//! Receipts: the events of one session, with proofs that anyone can check offline. proto/evidence-format.md
 //! describes the format.
 
 mod statement;

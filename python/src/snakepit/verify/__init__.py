@@ -1,4 +1,4 @@
-"""An independent verifier for event log exports, implemented from `docs/reference/evidence-format.md`.
+"""An independent verifier for event log exports, implemented from `proto/evidence-format.md`.
 
 Run it with ``python -m snakepit.verify EXPORT --checkpoint FILE --key KEY``. It uses no code of the nodes
 or the rest of this package, and needs only Python, plus `cryptography` to check signatures. You can also copy

@@ -78,7 +78,7 @@ class CallOptions:
     - `request_id`: identifies the request in logs. It does not make retries safe, except for a durable tool,
       whose identical calls with the same id share one job.
     - `correlation_id`: attached to all of the call's events and requests.
-    - `metadata`: sent with the call. See docs/reference/bridge.md for the keys that nodes recognize.
+    - `metadata`: sent with the call. See proto/bridge.md for the keys that nodes recognize.
     - `principal`: the user the call is made on behalf of, overriding the client's principal. It is not
       authenticated.
     - `wait`: if False, raise Exhausted instead of retrying when the call is rejected because no worker is

@@ -8,47 +8,32 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import functools
-import hashlib
-import re
 import threading
 import weakref
 from collections import deque
 from collections.abc import Collection, Iterator
-from datetime import date, time, timedelta
-from decimal import Decimal
-from enum import Enum
-from types import NoneType, SimpleNamespace
+from types import NoneType
 from typing import Any, Final, NotRequired, TypedDict
-from uuid import UUID
 
-from pydantic import BaseModel, Secret, SecretBytes, SecretStr
-from pydantic_ai.ui import StateDeps
+from pydantic import Secret, SecretBytes, SecretStr
 
-from snakepit._own_code import is_library
 from snakepit._running import has_safe_defaults
-from snakepit._tools import _hidden
 from snakepit._tools._records import record_class
-from snakepit._values import _snapshots
 from snakepit._values._redaction import redact_strictly
 from snakepit.integrations._parts import ROOM_BYTES
 from snakepit.integrations._pydantic_ai import former_results, standard_types
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay, warn_early
 from snakepit.integrations._pydantic_ai.results import STORING_ERRORS, UNSTORABLE, exact_copy
+from snakepit.integrations._run_inputs import DEPTH_MAX, SCALARS, SECRET_NAME, SEQUENCES, attributes, is_text
+from snakepit.integrations._run_inputs import digest as _digest
 
-_SCALARS: Final = (NoneType, int, float, str, bytes, Decimal, UUID, date, time, timedelta, Enum, range)
-_SEQUENCES: Final = (list, tuple, deque, set, frozenset)
 # Each step scans `deps` twice. Beyond these limits, only the length of a container counts.
 _ITEMS_MAX: Final = 10_000
-_DEPTH_MAX: Final = 16
 _ABSENT: Final = ""
 # The event log is permanent, so it gets neither the value nor the digest of what looks like a credential.
 _WITHHELD: Final = "withheld"
 # Stands for the digest of an excluded field, from which its value could be guessed.
 _EXCLUDED: Final = "excluded"
-_SECRET_NAME: Final = re.compile(
-    r"(?i)(token|jwt|secrets?|password|(api|access|secret|private).?key|authorization|cookies?|credentials?)$"
-)
 _HINT: Final = "keep state in the session, or as plain data in deps that start out equal in every attempt"
 
 
@@ -245,13 +230,13 @@ class _Scan:
 
     def visit(self, value: Any, ancestors: tuple[int, ...] = ()) -> _Node:
         kind = type(value)
-        if issubclass(kind, _SCALARS):
+        if issubclass(kind, SCALARS):
             return _Node(value, _digest(value))
-        if standard_types.is_text(kind):
+        if is_text(kind):
             # A URL can have a password.
             return _Node(value, _digest(value), has_secret=redact_strictly(str(value)) != str(value))
-        contents = value if issubclass(kind, (dict, *_SEQUENCES)) else _attributes(value)
-        if contents is None or id(value) in ancestors or len(ancestors) > _DEPTH_MAX:
+        contents = value if issubclass(kind, (dict, *SEQUENCES)) else attributes(value)
+        if contents is None or id(value) in ancestors or len(ancestors) > DEPTH_MAX:
             return _Node(value, kind.__name__, is_opaque=True)
         self.objects[id(value)] = value
         if contents is value and len(value) > self._room:
@@ -296,7 +281,7 @@ def _is_secret(node: _Node, path: list[Any]) -> bool:
     if node.has_secret or issubclass(type(node.value), Secret | SecretStr | SecretBytes):
         return True
     is_harmless = issubclass(type(node.value), NoneType | int | float)
-    return not is_harmless and any(type(key) is str and _SECRET_NAME.search(key) for key in path)
+    return not is_harmless and any(type(key) is str and SECRET_NAME.search(key) for key in path)
 
 
 def _change(old: _Node, new: _Node, path: list[Any]) -> Change:
@@ -323,28 +308,3 @@ def _change(old: _Node, new: _Node, path: list[Any]) -> Change:
 def _label(path: list[Any]) -> str:
     """Stands for a path in the log. Keys can be secrets, so their digests are too short to reverse."""
     return " ".join(_digest(key)[:3] for key in path)
-
-
-def _digest(value: object) -> str:
-    return hashlib.blake2b(ascii(value).encode(), digest_size=8).hexdigest()
-
-
-def _attributes(value: Any) -> dict[str, Any] | None:
-    """The state of an object, or None if it is opaque."""
-    kind: Any = type(value)
-    if kind.__module__.startswith("snakepit.") or (_snapshots.is_from_sdk(kind) and kind is not StateDeps):
-        return None
-    if issubclass(kind, BaseModel):
-        return {name: item for name, item in vars(value).copy().items() if name in kind.model_fields}
-    if dataclasses.is_dataclass(kind) or kind is SimpleNamespace or _is_own_class(kind):
-        slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
-        items = {it: _hidden.read(value, it, _NOTHING) for it in slots if not it.startswith("__")}
-        return {name: it for name, it in items.items() if it is not _NOTHING} | getattr(value, "__dict__", {})
-    return None
-
-
-@functools.lru_cache(maxsize=1024)
-def _is_own_class(kind: type) -> bool:
-    """Whether neither a class nor its bases come from a library. An ORM's models, for example, do."""
-    modules = {base.__module__ for base in kind.__mro__[1:]} - {"builtins", "abc", "typing"}
-    return not any(map(is_library, {kind.__module__, *modules}))

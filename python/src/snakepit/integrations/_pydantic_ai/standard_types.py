@@ -10,15 +10,9 @@ from typing import Any, Final
 
 from snakepit._values import _snapshots
 from snakepit._values._misfit import MisfitError
+from snakepit.integrations._run_inputs import is_text
 
-_TEXT_MODULES: Final = ("pathlib", "pathlib._local", "ipaddress", "fractions")
 _FACTORIES: Final[dict[str, Any]] = {it.__name__: it for it in (bool, dict, float, int, list, set, str)}
-
-
-def is_text(kind: type) -> bool:
-    """Whether a class is immutable, and parses its own text."""
-    is_url = kind.__module__ == "pydantic.networks" and kind.__name__.endswith("Url")
-    return is_url or kind.__module__ in _TEXT_MODULES
 
 
 def form_of(kind: Any) -> _snapshots.Form | None:

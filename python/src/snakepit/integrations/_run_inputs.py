@@ -1,0 +1,214 @@
+"""Keeps a stored answer from being replayed for another request, such as another customer's.
+
+The key of a model's step has only the prompt. So the step's result also gets digests of the run's other
+inputs, which a replay compares. They are stored data, so never change how they are computed.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import hashlib
+import re
+from collections import deque
+from collections.abc import Collection, Mapping
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from numbers import Number
+from types import NoneType, SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
+from uuid import UUID
+
+from snakepit._client._bases import AsyncSessionBase, SessionBase
+from snakepit._own_code import is_library
+from snakepit._running import current, workflow_body
+from snakepit._tools import _hidden
+from snakepit._values import _snapshots
+from snakepit._values._known_secrets import hide, is_secret
+from snakepit._values._redaction import redact_strictly
+from snakepit.worker._calls._suspension import suspension
+from snakepit.worker._jobs._attempts import Unfinished
+
+if TYPE_CHECKING:
+    from snakepit.worker._calls._invocation import Invocation
+
+SCALARS: Final = (NoneType, int, float, str, bytes, Decimal, UUID, date, time, timedelta, Enum, range)
+SEQUENCES: Final = (list, tuple, deque, set, frozenset)
+SECRET_NAME: Final = re.compile(
+    r"(?i)(token|jwt|secrets?|password|(api|access|secret|private).?key|authorization|cookies?|credentials?)$"
+)
+DEPTH_MAX: Final = 16
+_TEXT_MODULES: Final = ("pathlib", "pathlib._local", "ipaddress", "fractions")
+# A larger map is one part, so that each response stores little.
+_PARTS_MAX: Final = 32
+_MISSING: Final = object()
+
+
+class RunInputs:
+    """The digests of one run's inputs. Its parts are `history`, `deps` and each field `deps.NAME`.
+
+    `history` is the content of the messages, without their ids. `deps_name` is the framework's word for deps.
+    `option` spells how to ignore a part, with `{}` for its quoted name. Chat turns aren't compared.
+    """
+
+    def __init__(
+        self, *, history: object, deps: object, ignore: Collection[str], option: str, deps_name: str = "deps"
+    ) -> None:
+        self._option, self._deps_name = option, deps_name
+        self._ignored = {ignore} if isinstance(ignore, str) else set(ignore)
+        # The keys of a map are data, whereas the fields of a class change only with the code.
+        self._is_map = issubclass(type(deps), dict)
+        self._digests: dict[str, str] = {}
+        if cast("Invocation", current.get()).steps.is_chat_turn:
+            return
+        if "history" not in self._ignored:
+            self._digests["history"] = digest(_plain(history, is_history=True))
+        if deps_name in self._ignored:
+            return
+        fields = cast("dict[Any, Any]", deps) if self._is_map else _fields(deps, is_history=False)
+        if fields is None or (self._is_map and not _has_names(fields)):
+            self._digests[deps_name] = digest(_plain(deps))
+            return
+        self._digests[deps_name] = digest(None)
+        for name, value in fields.items():
+            if (part := f"{deps_name}.{name}") not in self._ignored and not _is_secret(name, value):
+                self._digests[part] = digest(_plain(value, (id(deps),)))
+
+    @functools.cached_property
+    def stored(self) -> dict[str, str]:
+        """What to store beside an answer. The names of the parts are digests too."""
+        return {self._label(part): value for part, value in self._digests.items()}
+
+    def check(self, stored: Mapping[str, str] | None) -> None:
+        """Block the job unless an answer with these digests fits. Those of earlier releases have none."""
+        if not stored or stored == self.stored:
+            return
+        has_keys = self._is_map and self._label(self._deps_name) in stored
+        known = {*self.stored, *map(self._label, ["history", *self._ignored])}
+        parts = [
+            part
+            for part, value in self._digests.items()
+            if stored.get(self._label(part), None if has_keys and "." in part else value) != value
+        ]
+        if not parts and has_keys and self._deps_name in self._digests and stored.keys() - known:
+            parts = [self._deps_name]
+        if parts:
+            block(
+                f"the agent's stored answer belongs to a run that differs in {' and '.join(parts)}",
+                "make each attempt run the same agents in the same order, or name the subject in the prompt "
+                "of new jobs; if the answer fits anyway, pass "
+                + self._option.format(", ".join(f'"{part}"' for part in parts)),
+            )
+
+    @staticmethod
+    def _label(part: str) -> str:
+        return digest(part)[:8]
+
+
+def block(problem: str, hint: str) -> NoReturn:
+    """Block the running job until new code is deployed or somebody retries it. Don't quote any values."""
+    if (body := workflow_body.get()) is not None:
+        body.refuse(problem, hint)
+    call = cast("Invocation", current.get())
+    error = Unfinished.blocked(call, f"{problem}; hint: {hint}").error
+    call.steps.suspend(error)
+    raise suspension(error.message)
+
+
+def digest(value: object) -> str:
+    """Identifies a value that has a stable `repr`."""
+    return hashlib.blake2b(ascii(value).encode(), digest_size=8).hexdigest()
+
+
+def is_text(kind: type) -> bool:
+    """Whether a class is immutable, and parses its own text."""
+    is_url = kind.__module__ == "pydantic.networks" and kind.__name__.endswith("Url")
+    return is_url or kind.__module__ in _TEXT_MODULES
+
+
+def attributes(value: Any, *, opens_sdk: bool = False) -> dict[str, Any] | None:
+    """The state of a record or of the program's own object. None for others, such as clients."""
+    kind: Any = type(value)
+    is_sdk = not opens_sdk and _snapshots.is_from_sdk(kind) and kind.__name__ != "StateDeps"
+    if kind.__module__.startswith("snakepit.") or is_sdk:
+        return None
+    if hasattr(kind, "__pydantic_root_model__"):
+        return {name: item for name, item in vars(value).copy().items() if name in kind.model_fields}
+    if dataclasses.is_dataclass(kind) or kind is SimpleNamespace or _is_own_class(kind):
+        slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
+        items = {it: _hidden.read(value, it, _MISSING) for it in slots if not it.startswith("__")}
+        return {name: it for name, it in items.items() if it is not _MISSING} | getattr(value, "__dict__", {})
+    return None
+
+
+@functools.lru_cache(maxsize=1024)
+def _is_own_class(kind: type) -> bool:
+    """Whether neither a class nor its bases come from a library. An ORM's models, for example, do."""
+    modules = {base.__module__ for base in kind.__mro__[1:]} - {"builtins", "abc", "typing"}
+    return not any(map(is_library, {kind.__module__, *modules}))
+
+
+def _plain(value: Any, ancestors: tuple[int, ...] = (), *, is_history: bool = False) -> object:
+    """What counts of a value. It uses `type`, because `isinstance` would evaluate lazy proxies."""
+    kind: Any = type(value)
+    if issubclass(kind, datetime) or is_secret(value) or id(value) in ancestors or len(ancestors) > DEPTH_MAX:
+        return None
+    if issubclass(kind, Enum):
+        return value.name
+    if issubclass(kind, str) or is_text(kind):
+        return str(value) if is_history else hide(redact_strictly(str(value)))
+    if issubclass(kind, (*SCALARS, Number)):
+        return hashlib.sha256(value).digest() if issubclass(kind, bytes) else value
+    plain = functools.partial(_plain, ancestors=(*ancestors, id(value)), is_history=is_history)
+    if issubclass(kind, dict):
+        return sorted(
+            ascii((plain(key), plain(it))) for key, it in [*value.items()] if not _is_secret(key, it)
+        )
+    if (fields := _fields(value, is_history=is_history)) is not None:
+        # Without the fields at their defaults, so that a class can gain some while jobs are open.
+        declared = _declared(kind)
+        forms = {name: plain(it) for name, it in fields.items() if not _is_secret(name, it)}
+        defaults = {name: plain(getattr(declared.get(name), "default", None)) for name in forms}
+        return sorted((name, it) for name, it in forms.items() if it not in (defaults[name], [], None))
+    if issubclass(kind, SEQUENCES):
+        items = [plain(item) for item in list(value)]
+        return sorted(items, key=ascii) if issubclass(kind, set | frozenset) else items
+    return plain(_identity(value))
+
+
+def _fields(value: Any, *, is_history: bool) -> dict[str, Any] | None:
+    """The attributes that a record shows, or None if the value is no record."""
+    kind: Any = type(value)
+    if issubclass(kind, (*SCALARS, *SEQUENCES)):
+        return dict(zip(kind._fields, value, strict=True)) if hasattr(kind, "_fields") else None
+    if (found := attributes(value, opens_sdk=is_history)) is None:
+        return None
+    hidden = {
+        name
+        for name, field in _declared(kind).items()
+        if getattr(field, "exclude", None) or not (is_history or field.repr)
+    }
+    return {name: it for name, it in found.items() if not name.startswith("_") and name not in hidden}
+
+
+def _declared(kind: type) -> Mapping[str, Any]:
+    return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "__dataclass_fields__", {})
+
+
+def _identity(value: Any) -> object:
+    """The id of a session, or the primary key of a row of Django or SQLAlchemy. None for other objects."""
+    kind: Any = type(value)
+    if issubclass(kind, SessionBase | AsyncSessionBase):
+        return value.id
+    if hasattr(kind, "_sa_class_manager"):
+        return value._sa_instance_state.identity
+    return value.pk if hasattr(getattr(kind, "_meta", None), "pk") else None
+
+
+def _is_secret(name: object, value: object) -> bool:
+    return type(name) is str and type(value) not in (int, float, bool) and bool(SECRET_NAME.search(name))
+
+
+def _has_names(fields: Mapping[Any, Any]) -> bool:
+    return len(fields) <= _PARTS_MAX and all(type(key) is str and key.isidentifier() for key in fields)

@@ -110,7 +110,6 @@ nav:
           - Snakepit for Elixir: docs/reference/compatibility.md
       - Behaviour:
           - Workers and scheduling: docs/reference/workers.md
-          - Failure handling: docs/reference/failures.md
       - Values:
           - Python values: docs/reference/values.md
           - JSON values and variable types: docs/reference/encoding.md

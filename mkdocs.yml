@@ -80,13 +80,11 @@ nav:
           - HTTP API: docs/guides/http.md
           - MCP: docs/guides/mcp.md
           - Web console: docs/guides/console.md
-      - Scaling:
-          - Add capacity: docs/guides/capacity.md
-          - Offers: docs/guides/offers.md
   - Operations:
       - Deployment: docs/operations/remote.md
       - Membership and failover: docs/operations/cluster.md
       - Worker pools: docs/operations/pools.md
+      - Your own workers: docs/guides/capacity.md
       - Security: docs/operations/security.md
       - Backup and restore: docs/operations/backup.md
       - Upgrades: docs/operations/upgrade.md
@@ -108,8 +106,6 @@ nav:
           - Errors: docs/reference/errors.md
           - Framework integrations: docs/reference/integrations.md
           - Snakepit for Elixir: docs/reference/compatibility.md
-      - Behaviour:
-          - Workers and scheduling: docs/reference/workers.md
       - Values:
           - Python values: docs/reference/values.md
           - JSON values and variable types: docs/reference/encoding.md

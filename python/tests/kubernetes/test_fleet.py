@@ -71,7 +71,7 @@ def backlog(operator: Operator, query: str, token: str) -> float:  # noqa: F811
 
 
 @pytest.mark.timeout(1800)
-@examples_of("docs/guides/capacity.md")
+@examples_of("docs/guides/capacity.md", "Run a fleet")
 def test_a_deployment_loses_no_job(operator: Operator, wheels: list[Path], examples: list[Block]) -> None:  # noqa: F811
     create_pool, containerfile, deployment, start, query = examples
     image, create, _, _, _, outside, *_ = read("docs/operations/remote.md", "Kubernetes")

@@ -141,7 +141,7 @@ def test_access_rules(laptop: Machine, examples: list[Block]) -> None:
     assert laptop.run(f"python -c {shlex.quote(ACCESS)}", rules.text) == "denied\n"
 
 
-@examples_of("docs/operations/pools.md", "Workers that fail to start")
+@examples_of("docs/operations/pools.md", "Worker supervision")
 def test_error_of_a_pool(laptop: Machine, examples: list[Block]) -> None:
     [error] = examples
     (laptop.home / "broken.py").write_text("import no_such_library\n")

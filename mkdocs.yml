@@ -76,7 +76,6 @@ nav:
           - Example agent as a workflow: python/examples/workflow_agent/README.md
           - Example chat: python/examples/chat/README.md
       - Clients:
-          - Call from other languages: docs/guides/languages.md
           - HTTP API: docs/guides/http.md
           - MCP: docs/guides/mcp.md
           - Web console: docs/guides/console.md
@@ -92,8 +91,7 @@ nav:
       - Runbooks: docs/operations/operating.md
       - Auditing: docs/operations/evidence.md
       - Query the log with SQL: docs/guides/sql.md
-      - Erasing personal data: docs/operations/sealed.md
-      - Remove old history: docs/operations/remove-history.md
+      - Erase data: docs/operations/erase.md
   - Reference:
       - CLI and configuration:
           - Commands: docs/reference/cli.md
@@ -101,8 +99,6 @@ nav:
           - Node settings: docs/reference/settings.md
       - APIs:
           - Python API: docs/reference/python-api.md
-          - HTTP reference: docs/reference/http-api.md
-          - MCP reference: docs/reference/mcp-server.md
           - Errors: docs/reference/errors.md
           - Framework integrations: docs/reference/integrations.md
           - Snakepit for Elixir: docs/reference/compatibility.md

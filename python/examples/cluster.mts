@@ -1,4 +1,4 @@
-// Failover for a generated client of the HTTP API. See docs/guides/languages.md.
+// Failover for a generated client of the HTTP API. See docs/guides/http.md#typescript.
 import { EventSourceParserStream } from "eventsource-parser/stream";
 import createClient from "openapi-fetch";
 import type { components, paths } from "./api.js";

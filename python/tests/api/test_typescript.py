@@ -16,7 +16,7 @@ from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import wait_until
 
-PAGE = "docs/guides/languages.md"
+PAGE = "docs/guides/http.md"
 PACKAGES = (
     "openapi-fetch@0.17.0",
     "eventsource-parser@4.1.5",

@@ -1,4 +1,4 @@
-"""Runs the page for callers in other languages, also while their node fails.
+"""Runs the HTTP page's callers in other languages, also while their node fails.
 
 api/test_typescript.py checks the types of its TypeScript, and its streams.
 """

@@ -208,7 +208,7 @@ settings_struct! {
         pools_max: u64 = 256, 0..=10_000;
         /// Maximum size of one pool definition.
         pool_bytes_max: u64 = 64 * KIB, KIB..=MIB;
-        /// Maximum number of data subjects, including erased ones. See docs/operations/sealed.md.
+        /// Maximum number of data subjects, including erased ones. See docs/operations/erase.md.
         subjects_max: u64 = 1_000_000, 1..=1_000_000_000;
         /// Maximum length of a list that you change with list operations such as `append`.
         list_items_max: u64 = 1_000_000, 1..=1_000_000_000;

@@ -278,7 +278,7 @@ def test_life_on_kubernetes(
 
 
 @pytest.mark.timeout(2400)
-@examples_of("docs/operations/remove-history.md", "On Kubernetes")
+@examples_of("docs/operations/erase.md", "On Kubernetes")
 def test_removing_history(
     operator: Operator, wheels: list[Path], tmp_path: Path, examples: list[Block]
 ) -> None:

@@ -1,4 +1,4 @@
-"""Follows the procedures of remove-history.md. kubernetes/test_manual.py follows the one for Kubernetes."""
+"""Follows the procedures of erase.md. kubernetes/test_manual.py follows the one for Kubernetes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.real_nodes import needs_nodes
 
 pytestmark = needs_nodes
 
-PAGE = "docs/operations/remove-history.md"
+PAGE = "docs/operations/erase.md"
 POLICY = "--remove-before 90d"
 OPTIONS = pytest.mark.parametrize("option", [POLICY, "--remove-session shop"], ids=["policy", "incident"])
 SHOP = (

@@ -38,7 +38,7 @@ def confirm(subject: str) -> None:
 
 
 @needs_nodes
-@examples_of("docs/operations/sealed.md", "Stay inside the subject", "py")
+@examples_of("docs/operations/erase.md", "Stay inside the subject", "py")
 def test_reporting_on_subjects_and_forgetting_one(tmp_path: Path, examples: list[Block]) -> None:
     nightly, forget = (block.text for block in examples)
     parts = _APPLICATION.format(outbox=str(tmp_path)), nightly, forget.replace("30 * 86400", "0.1")

@@ -89,8 +89,7 @@ nav:
       - Upgrades: docs/operations/upgrade.md
       - Capacity planning: docs/operations/capacity.md
       - Runbooks: docs/operations/operating.md
-      - Auditing: docs/operations/evidence.md
-      - Query the log with SQL: docs/guides/sql.md
+      - Audit: docs/operations/evidence.md
       - Erase data: docs/operations/erase.md
   - Reference:
       - CLI and configuration:

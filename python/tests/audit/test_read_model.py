@@ -1,4 +1,4 @@
-"""The SQL guide's read model, in a real Postgres, through crashes, failovers, restores and a removal."""
+"""The example of a read model, in a real Postgres, through crashes, failovers, restores and a removal."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pytest
 
 from snakepit import connect
 from tests.audit.commands import Cli
-from tests.manual.examples import Block, examples_of
+from tests.manual.examples import ROOT
 from tests.mcp.clients import packages
 from tests.support.clock import Clock
 from tests.support.mcp_node import snakepit
@@ -45,15 +45,13 @@ def nodes(tmp_path: Path, reserve_port: Callable[[], int]) -> Iterator[list[Real
             node.kill()
 
 
-@examples_of("docs/guides/sql.md", "Keep a read model in Postgres")
 def test_the_table_follows_the_log(
     nodes: list[RealNode],
     postgres: Postgres,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    examples: list[Block],
 ) -> None:
-    [program] = examples
+    program = ROOT / "python/examples/read_model.py"
     first, endpoints = nodes[0], ",".join(node.address for node in nodes)
     paths = [str(packages.pip("databases")), os.environ.get("PYTHONPATH", "")]
     variables = os.environ | {
@@ -72,7 +70,7 @@ def test_the_table_follows_the_log(
             rows = postgres.query("SELECT session, status FROM orders").splitlines()
             return sorted(rows) == sorted(f"{name}|{status}" for name, status in expected.items())
 
-        with subprocess.Popen([sys.executable, "-c", program.text], env=variables) as process:
+        with subprocess.Popen([sys.executable, program], env=variables) as process:
             try:
                 yield lambda expected: wait_until(lambda: has(expected))
             finally:

@@ -1,4 +1,4 @@
-"""The questions of docs/guides/sql.md, in DuckDB."""
+"""The questions of docs/operations/evidence.md, in DuckDB."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def rows(database: duckdb.DuckDBPyConnection, query: Block) -> list[tuple[Any, .
     return database.sql(query.text).select("COLUMNS(lambda c: c != 'time')").fetchall()
 
 
-@examples_of("docs/guides/sql.md", language="sql", count=6)
+@examples_of("docs/operations/evidence.md", "Query the log with SQL", "sql")
 def test_audit_questions(
     cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, examples: list[Block]
 ) -> None:
@@ -52,13 +52,19 @@ def test_audit_questions(
     assert written == {"file": "state.parquet", "rows": 8}
 
     database = duckdb.connect(config={"autoinstall_known_extensions": False})
-    writers, changes, deletions, unusual, messages, jobs = (rows(database, block) for block in examples)
-    assert [(row[0], row[3]) for row in writers] == [("ada", 3), ("bob", 1)]
+    changes, unusual, messages = (rows(database, block) for block in examples)
     assert changes[-1] == ("b", "bob", None, "100", "5000")
-    assert deletions == [("bob", "SessionDeleted", "gone", None)]
     assert unusual == [("b", "5000", "bob")]
     assert messages == [("a", 1, "I want a Refund"), ("b", 0, "No refund?")]
-    assert jobs == [("b", "bob", "payout", '{"account":"DE1","amount":200}')]
+    others = """
+        SELECT event, session, principal, change->'$.values.arguments' FROM 'events.parquet'
+        WHERE event IN ('SessionDeleted', 'JobSubmitted') AND time > now() - INTERVAL 1 DAY ORDER BY position
+    """
+    assert database.sql(others).fetchall() == [
+        ("SessionDeleted", "gone", "bob", None),
+        ("JobSubmitted", "b", "bob", '{"account":"DE1","amount":50}'),
+        ("JobSubmitted", "b", "bob", '{"account":"DE1","amount":200}'),
+    ]
     assert database.sql("SELECT session, variable, item, value IS NULL FROM 'state.parquet'").fetchall() == [
         ("a", "credit_limit", None, False),
         ("a", "messages", None, True),
@@ -82,7 +88,7 @@ async def ask_for_refund(cluster: LocalCluster, customer: str, is_approved: bool
         await client.call("chat", session.with_options(principal="staff"), request={"messages": [answer]})
 
 
-@examples_of("docs/guides/sql.md", "What did the agents do?")
+@examples_of("docs/operations/evidence.md", "What did the agents do?")
 def test_agent_questions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, examples: list[Block]) -> None:
     with local_cluster(adapter=sql_tools, workers=1) as cluster:
         asyncio.run(ask_for_refund(cluster, "ada", is_approved=True))

@@ -51,6 +51,10 @@ impl BackupPlan<'_> {
             Err(error) => Err(error),
         };
         let mut source = Original::open(client).await?;
+        if !source.history.removals.is_empty() {
+            let dir = self.dir.to_owned();
+            blocking(move || snakepit_bucket::check_not_nested(&dir)).await?;
+        }
         let is_archive = folder.as_ref().is_ok_and(|it| is_archive(it, &source));
         let events = match folder {
             Ok(folder) => self.copy_events(&mut source, folder, notes).await,

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod credentials;
+mod nesting;
 mod url;
 
 use std::io;
@@ -12,6 +13,7 @@ use snakepit_storage::file_store::{Opener, Store, local};
 use snakepit_storage::{Backup, backup};
 
 use self::bucket::{Bucket, Timeouts};
+pub use self::nesting::{check_not_nested, has_events, real_path};
 use self::url::BucketUrl;
 
 /// Whether a path is the URL of a bucket.

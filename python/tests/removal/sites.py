@@ -49,10 +49,10 @@ class Site:
         for name in names:
             self._monkeypatch.delenv(name)
 
-    def run(self, *words: object, code: int = 0) -> subprocess.CompletedProcess[str]:
+    def run(self, *words: object, code: int | None = 0) -> subprocess.CompletedProcess[str]:
         command = [os.environ["SNAKEPIT_BIN"], *map(str, words)]
         done = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)
-        assert done.returncode == code, f"{words}\n{done.stdout}{done.stderr}"
+        assert code in (None, done.returncode), f"{words}\n{done.stdout}{done.stderr}"
         return done
 
     def text(self, *words: object, code: int = 0) -> str:

@@ -25,7 +25,7 @@ def test_the_check_finds_writes_that_a_lagging_source_lacked(site: Site) -> None
         kept["x"] = 1
     *others, lagging = site.stop()
     new = site.prepare("new")
-    site.json("restore", lagging, "--remove-before", "10m", "--config", new.settings)
+    site.json("restore", lagging, "--remove-before", "10min", "--config", new.settings)
     for sources in ([lagging, *others], [*others, lagging]):
         options = [f"--rewrite-of={source}" for source in sources]
         done = site.run("log", "verify", "--dir", new.data, *options, "-o", "json", code=1)
@@ -44,10 +44,10 @@ def test_a_policy_keeps_the_session_that_a_rate_limit_depends_on(site: Site) -> 
         client.create_session("gone").delete_session()
     [old] = site.stop()
     assert "too early" in site.text("restore", old, "--remove-session", "paced", "--dry-run")
-    removal = site.json("restore", old, "--remove-before", "10m", "--dry-run")["removal"]
+    removal = site.json("restore", old, "--remove-before", "10min", "--dry-run")["removal"]
     assert (removal["rate_limited_sessions"], removal["removed"]["sessions"]) == (["paced"], 1)
     site.clock.advance(3600)
-    removal = site.json("restore", old, "--remove-before", "10m", "--dry-run")["removal"]
+    removal = site.json("restore", old, "--remove-before", "10min", "--dry-run")["removal"]
     assert (removal["rate_limited_sessions"], removal["removed"]["sessions"]) == ([], 2)
 
 
@@ -81,3 +81,53 @@ def test_an_incident_names_all_copies_and_remembers_the_removal(site: Site) -> N
     site.restore("newer", new, "--remove-session", "first")
     options = ["--rewrite-of", new, "--checkpoint", "checkpoint", "--key", site.key]
     assert "from after that removal" in site.text("log", "verify", *options, code=1)
+
+
+def test_periods_that_delete_data_cannot_be_misread(site: Site) -> None:
+    site.found("old")
+    site.json("session", "create", "gone")
+    for command in ("rm --matching * --idle", "set-ttl gone --ttl"):
+        assert "ambiguous" in site.text("session", *command.split(), "12m", code=2)
+    assert site.json("session", "rm", "--matching", "*", "--idle", "12mo")["deleted"] == []
+    site.json("session", "rm", "gone")
+    [old] = site.stop()
+    dry_run = ["restore", old, "--dry-run", "--remove-before"]
+    assert "ambiguous" in site.text(*dry_run, "12m", code=2)
+    for days, expected in [(363, 0), (4, 1)]:
+        site.clock.advance(days * 86400)
+        for period in ("12mo", "1y", "12 months"):
+            assert site.json(*dry_run, period)["removal"]["removed"]["sessions"] == expected
+
+
+def test_nothing_new_may_be_inside_an_old_copy(site: Site) -> None:
+    site.found("old")
+    site.json("session", "create", "gone")
+    site.json("session", "rm", "gone")
+    site.json("backup", "backup")
+    [old] = site.stop()
+    (site.folder / "link").symlink_to("backup")
+    removal = [old, "--remove-before", "10min"]
+    restore = ["restore", *removal, "--config", site.prepare("refused").settings]
+    for variable, place in [
+        ("SNAKEPIT_ARCHIVE__URL", site.folder / "backup/2027/new"),
+        ("SNAKEPIT_ARCHIVE__URL", site.folder / "link/new"),
+        ("SNAKEPIT_AUDIT__ARCHIVE_DIR", site.folder / "backup/new"),
+        ("SNAKEPIT_AUDIT__CHECKPOINT_DIR", old / "checkpoints"),
+        ("SNAKEPIT_NODE__DATA_DIR", old / "new"),
+    ]:
+        site.set(**{variable: str(place)})
+        assert "would be deleted with" in site.text(*restore, code=1)
+        site.unset(variable)
+
+    # These places are chosen after the restore.
+    node, archive = site.prepare("new"), site.folder / "backup/archive"
+    site.json("restore", *removal, "--config", node.settings)
+    archive.mkdir()
+    site.set(SNAKEPIT_ARCHIVE__URL=str(archive), SNAKEPIT_ARCHIVE__INTERVAL_S="1")
+    site.start(node)
+    wait_until(
+        lambda: "would be deleted with" in site.run("cluster", "status", "-o", "json", code=None).stdout
+    )
+    assert "would be deleted with" in site.text("backup", "backup/new", code=1)
+    assert not list(archive.iterdir())
+    site.json("backup", "backup-new")

@@ -1,5 +1,6 @@
 //! Begins the data directory of a node with the events of a backup, or of old data directories.
 
+mod destinations;
 mod keys;
 mod old_cluster;
 mod owner;
@@ -42,6 +43,8 @@ pub struct OldEvents {
     pub moment: Option<String>,
     /// Folders with the keys of the old nodes.
     keys: Vec<PathBuf>,
+    /// The sources, as the user has named them.
+    paths: Vec<PathBuf>,
 }
 
 impl OldEvents {
@@ -62,6 +65,7 @@ impl OldEvents {
                 moment: Some(backup.manifest().time.clone()),
                 events: RestoreSource::Backup(backup),
                 keys: Vec::new(),
+                paths: paths.to_vec(),
             });
         }
         let dirs = paths.iter().map(|path| data_dirs(path));
@@ -72,6 +76,7 @@ impl OldEvents {
             events: RestoreSource::Nodes(nodes.with_opener(&opener)),
             moment: None,
             keys: dirs.iter().map(|dir| DataDir::new(dir).keys()).collect(),
+            paths: paths.to_vec(),
         })
     }
 }
@@ -100,8 +105,8 @@ impl RestorePlan {
         notes: Notes,
     ) -> Result<Restored> {
         if self.remove.is_some() {
-            let settings = settings.clone();
-            let check = move || removal::check_destinations(&settings, notes);
+            let (settings, sources) = (settings.clone(), source.paths.clone());
+            let check = move || destinations::check(&settings, &sources, notes);
             tokio::task::spawn_blocking(check)
                 .await
                 .map_err(Error::failed)??;

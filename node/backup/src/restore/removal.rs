@@ -1,13 +1,8 @@
 //! Restores that remove old history: their checks, their dry run, and what they tell the operator.
 
-use std::path::Path;
-
 use serde_json::{Value as Json, json};
-use snakepit_config::Settings;
-use snakepit_machine::wording::without_hint;
 use snakepit_report::format::{counted, time, without_fraction};
-use snakepit_report::{Notes, Result, failed, tell};
-use snakepit_storage::DataDir;
+use snakepit_report::{Notes, tell};
 use snakepit_storage::removal::Scope;
 use snakepit_storage::restore::{Restored, Rewrite};
 
@@ -27,39 +22,6 @@ const SURVIVORS: [&str; 8] = [
 /// What also survives if only some sessions are removed.
 const OTHER_SESSIONS: &str =
     "all other sessions, calls without a session, and global programs, even if they have ended";
-
-/// Refuse to put the new log beside files of another one. Nodes would refuse the archive, and delete old segments.
-pub(super) fn check_destinations(settings: &Settings, notes: Notes) -> Result {
-    let own_archive = DataDir::new(&settings.node.data_dir).archive();
-    let places = [
-        ("archive.url", Path::new(&settings.archive.url)),
-        ("audit.archive_dir", &settings.audit.archive_dir),
-        ("node.data_dir", &own_archive),
-    ];
-    for (setting, place) in places {
-        if place.as_os_str().is_empty() {
-            continue;
-        }
-        let shown = place.display();
-        match snakepit_bucket::open(place).and_then(|store| store.list()) {
-            Ok(files) if !files.keys().any(|name| name.ends_with(".segment")) => {}
-            Ok(_) => {
-                return Err(failed!(
-                    "{shown} already has events, which the rewritten log must not be mixed with"
-                )
-                .hint(format!(
-                    "set {setting} to a new, empty place; nothing was restored"
-                )));
-            }
-            Err(error) => tell!(
-                notes,
-                "warning: cannot check that {shown} is empty: {}\nhint: {setting} must not name the old cluster's place",
-                without_hint(&error.to_string())
-            ),
-        }
-    }
-    Ok(())
-}
 
 /// What a restore has removed and kept, for people and for programs.
 pub struct RemovalReport<'a> {

@@ -12,7 +12,7 @@ mod removal;
 pub(crate) mod signals;
 mod unused_flags;
 
-pub(crate) use snakepit_report::times::Time;
+pub(crate) use snakepit_report::times::{Time, period};
 
 pub(crate) use self::arguments::{duration, millis, or_unlimited, pair, value};
 pub(crate) use self::globals::{ConsistencyArg, Globals};

@@ -360,6 +360,9 @@ impl UploadSession {
                 url.display()
             )));
         }
+        if self.store.is_none() && !replica.state.removals()?.is_empty() {
+            snakepit_bucket::check_not_nested(url)?;
+        }
         let store = self
             .store
             .take()

@@ -16,7 +16,7 @@ use snakepit_machine::SEALED_PREFIX;
 use snakepit_report::file;
 use snakepit_report::format::human_ms;
 
-use crate::input::{MomentArg, duration, files, millis, pair};
+use crate::input::{MomentArg, duration, files, millis, pair, period};
 use crate::output::{Cell, Column, lines};
 use crate::shared::bulk::{self, AffectedJobs, DELETIONS_MAX, Targets};
 use crate::shared::missing_session;
@@ -42,8 +42,8 @@ pub(crate) enum Verb {
     Rm {
         #[command(flatten)]
         targets: Targets,
-        /// With --matching: only sessions that have no open jobs and have been idle for this long. Every write counts as a use; reads count once a day, or once per 10% of the TTL if that is sooner
-        #[arg(long, value_parser = duration, value_name = "TIME", requires = "matching", conflicts_with = "names")]
+        /// With --matching: only sessions that have no open jobs and have been idle for this long, such as 30min, 90d or 6mo. Every write counts as a use; reads count once a day, or once per 10% of the TTL if that is sooner
+        #[arg(long, value_parser = period, value_name = "TIME", requires = "matching", conflicts_with = "names")]
         idle: Option<Duration>,
         /// Delete sessions even if an optimization has locked one of their variables
         #[arg(long)]

@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use snakepit_client::SessionQuery;
 
-use crate::input::duration;
+use crate::input::period;
 use crate::shared::bulk::{DELETIONS_MAX, Targets};
 use crate::{Context, Error, Result, failed};
 
@@ -21,7 +21,7 @@ pub(super) const FOREVER_S: u64 = 50 * 365 * 24 * 3_600;
 pub(crate) struct Args {
     #[command(flatten)]
     targets: Targets,
-    /// The new TTL, such as 30d, or `never` for the longest one that the cluster allows
+    /// The new TTL, such as 30min, 90d or 6mo, or `never` for the longest one that the cluster allows
     #[arg(long, value_parser = ttl, value_name = "TIME|never")]
     ttl: Ttl,
 }
@@ -34,7 +34,7 @@ fn ttl(text: &str) -> Result<Ttl, String> {
     if text == "never" {
         return Ok(Ttl(None));
     }
-    match duration(text)? {
+    match period(text)? {
         Duration::ZERO => Err("use a time above 0, or `never`".into()),
         time => Ok(Ttl(Some(time))),
     }

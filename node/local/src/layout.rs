@@ -53,9 +53,20 @@ impl Layout {
         self.dir.join("lock")
     }
 
+    /// The file that exists until `snakepit cluster up --from` has restored its source, whose path it holds.
+    pub fn restoring(&self) -> PathBuf {
+        self.dir.join("restoring")
+    }
+
     /// The folder of a node.
     pub fn node(&self, id: u64) -> PathBuf {
         self.dir.join(format!("node-{id}"))
+    }
+
+    /// The id in the name of a node's folder; `None` for other paths.
+    pub fn node_id(folder: &Path) -> Option<u64> {
+        let name = folder.file_name()?.to_str()?;
+        name.strip_prefix("node-")?.parse().ok()
     }
 
     /// The settings file of a node.

@@ -1,6 +1,7 @@
 //! A cluster on this machine: its directory, the settings of its nodes, and their processes.
 
 pub mod check;
+pub mod inherit;
 mod layout;
 mod process;
 pub mod project;

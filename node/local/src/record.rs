@@ -44,6 +44,9 @@ pub struct Record {
     /// cluster.
     #[serde(default)]
     pub restored: bool,
+    /// The nodes that join a restored cluster without a vote.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub non_voters: Vec<u64>,
     /// The port for clients of the first node.
     pub base_port: u16,
     /// The folder in which the cluster was created. Old cluster.json files lack it.
@@ -164,6 +167,53 @@ impl Record {
             last_id,
             ..Self::default()
         }
+    }
+
+    /// The record of a cluster that is restored from this one. The nodes keep their ids and ports, unless the arguments
+    /// ask for others. A node that `has_vote` comes first, because the restore begins there.
+    #[must_use]
+    pub fn successor(
+        &self,
+        count: Option<u16>,
+        base_port: Option<u16>,
+        has_vote: impl Fn(u64) -> bool,
+    ) -> Self {
+        let is_replaced = |id| self.nodes.iter().any(|node| node.replaces == Some(id));
+        let mut nodes = self.nodes.clone();
+        nodes.retain(|node| !is_replaced(node.id));
+        nodes.sort_by_key(|node| !has_vote(node.id));
+        let count = count.map_or(nodes.len().max(1), usize::from);
+        nodes.truncate(count);
+        let non_voters = nodes.iter().skip(1).map(|node| node.id);
+        let mut record = Self {
+            begun: false,
+            restored: true,
+            non_voters: non_voters.filter(|id| !has_vote(*id)).collect(),
+            base_port: base_port.unwrap_or(self.base_port),
+            nodes: Vec::new(),
+            ..self.clone()
+        };
+        record.skip_ids(self.nodes.iter().map(|node| node.id).max().unwrap_or(0));
+        let mut ids = Vec::from_iter(nodes.iter().map(|node| node.id));
+        ids.resize_with(count, || record.new_id());
+        if record.base_port == self.base_port {
+            let stopped = nodes.into_iter().map(|node| NodeRecord {
+                process: None,
+                replaces: None,
+                ..node
+            });
+            record.nodes.extend(stopped);
+        }
+        for port in record.base_port..=record.base_port + PEER_OFFSET {
+            let Some(id) = ids.get(record.nodes.len()) else {
+                break;
+            };
+            let node = NodeRecord::new(*id, port);
+            if record.nodes.iter().all(|other| other.client != node.client) {
+                record.nodes.push(node);
+            }
+        }
+        record
     }
 
     /// Use only numbers above this one. Nodes on other machines may have had the others.

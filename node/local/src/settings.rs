@@ -1,6 +1,5 @@
 //! The settings file of each node.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -35,28 +34,6 @@ pub fn keep_changed(layout: &Layout, record: &Record) -> Result<Vec<PathBuf>> {
         }
     }
     Ok(copies)
-}
-
-/// The names of the settings that the user has added or changed in the nodes' files, such as `archive.url`.
-pub fn edited(layout: &Layout, record: &Record) -> Result<BTreeSet<String>> {
-    let parse = |text: String| text.parse::<toml::Table>().unwrap_or_default();
-    let mut names = BTreeSet::new();
-    for node in &record.nodes {
-        let text = text::read(layout.settings(node.id)).unwrap_or_default();
-        let actual = parse(with_new_paths(&text, layout, node.id).unwrap_or(text));
-        let written = parse(render(layout, record, node)?);
-        for (section, values) in &actual {
-            if values.is_array() && written.get(section) != Some(values) {
-                names.insert(format!("[[{section}]]"));
-            }
-            for (key, value) in values.as_table().into_iter().flatten() {
-                if written.get(section).and_then(|it| it.get(key)) != Some(value) {
-                    names.insert(format!("{section}.{key}"));
-                }
-            }
-        }
-    }
-    Ok(names)
 }
 
 /// Write the settings of one node.
@@ -94,7 +71,7 @@ pub(crate) fn has_web(layout: &Layout, id: u64) -> bool {
 
 /// The settings with the paths of this directory. `None` if they cannot be parsed; the node reports the error. The
 /// signing key is in the directory for which the settings were written. Paths outside of it stay as they are.
-fn with_new_paths(text: &str, layout: &Layout, id: u64) -> Option<String> {
+pub(crate) fn with_new_paths(text: &str, layout: &Layout, id: u64) -> Option<String> {
     let settings: toml::Table = text.parse().ok()?;
     let key = Path::new(settings.get("audit")?.get("signing_key")?.as_str()?);
     let old = Layout::new(key.parent()).ok()?;
@@ -147,7 +124,7 @@ pub fn host(text: &str) -> Result<String, String> {
     }
 }
 
-fn render(layout: &Layout, record: &Record, node: &NodeRecord) -> Result<String> {
+pub(crate) fn render(layout: &Layout, record: &Record, node: &NodeRecord) -> Result<String> {
     let quoted_path = |path: PathBuf| match path.to_str() {
         Some(path) => Ok(quoted(path)),
         None => Err(Error::usage(format!(

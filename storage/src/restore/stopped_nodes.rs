@@ -242,6 +242,11 @@ impl StoppedNodes {
         &self.latest().identity.cluster_id
     }
 
+    /// The members of their cluster.
+    pub fn membership(&self) -> &MembershipRecord {
+        &self.latest().summary.applied.membership
+    }
+
     /// Position of the last event.
     pub(super) fn position(&self) -> u64 {
         self.latest().summary.chain.position

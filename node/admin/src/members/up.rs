@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use snakepit_backup::restore::RestorePlan;
 use snakepit_client::Client;
+use snakepit_local::inherit::{ADDRESSES, Overrides, Setting};
 use snakepit_local::spawn::{self, Started, Unready};
 use snakepit_local::{BASE_PORT, Layout, NODES, PoolSpec, Record, check_ports, lock, settings};
 use snakepit_proto::transport::NodeKeys;
@@ -27,10 +28,34 @@ pub struct ClusterOptions {
     pub heartbeat_interval_ms: Option<u64>,
     /// A backup or a stopped cluster, and what to restore of it.
     pub from: Option<(PathBuf, RestorePlan)>,
-    /// Whether an option configures the workers.
-    pub changes_pool: bool,
+    /// The settings of the default pool that options have chosen.
+    pub pool_settings: Vec<Setting>,
     /// Whether the user has chosen no directory.
     pub is_default_dir: bool,
+}
+
+impl ClusterOptions {
+    /// The settings of a stopped cluster that these options replace.
+    fn overrides(&self) -> Overrides {
+        let mut settings = self.pool_settings.clone();
+        if self.address.is_some() {
+            settings.extend(ADDRESSES);
+        }
+        if self.heartbeat_interval_ms.is_some() {
+            settings.extend([
+                ("raft", "heartbeat_interval_ms"),
+                ("raft", "election_timeout_min_ms"),
+                ("raft", "election_timeout_max_ms"),
+            ]);
+        }
+        Overrides {
+            settings,
+            without_pools: self
+                .from
+                .as_ref()
+                .is_some_and(|(_, plan)| plan.without_pools),
+        }
+    }
 }
 
 impl Members<'_> {
@@ -47,8 +72,10 @@ impl Members<'_> {
         fs::create_dir_all(dir).map_err(Error::file("create directory", dir))?;
         let _lock = lock(layout)?;
         let prepared = self.prepare_locked(layout, options, pool).await;
-        // The user may want to move the source back to this path.
-        if prepared.is_err() && is_new_copy && !layout.record().exists() {
+        if layout.record().exists() {
+            let _ = fs::remove_file(layout.restoring());
+        } else if is_new_copy {
+            // The user may want to move the source back to this path.
             let _ = fs::remove_dir_all(dir);
         }
         prepared
@@ -66,7 +93,10 @@ impl Members<'_> {
             if options.is_default_dir {
                 note_other_folder(existing, self.notes);
             }
+        } else if options.from.is_none() {
+            from::check_not_restoring(layout)?;
         }
+        let overrides = options.overrides();
         let (source, plan) = options.from.unzip();
         let at = plan.as_ref().and_then(|plan| plan.at);
         let old_data = source.map(|path| OldData::open(&path, at, self.notes));
@@ -74,7 +104,7 @@ impl Members<'_> {
         let (nodes, base_port) = (options.nodes, options.base_port);
         let mut record = match (&existing, &old_data) {
             (Some(existing), _) => existing.clone(),
-            (None, Some(old_data)) => old_data.record(nodes, base_port),
+            (None, Some(old_data)) => old_data.record(layout, nodes, base_port),
             (None, None) => {
                 // The other nodes of a cluster on several machines join it.
                 let default = if options.address.is_some() { 1 } else { NODES };
@@ -89,7 +119,9 @@ impl Members<'_> {
             }
             record.node_key = Some(path);
         }
-        if existing.is_none() || options.changes_pool {
+        let is_known =
+            existing.is_some() || old_data.as_ref().is_some_and(OldData::is_local_cluster);
+        if !is_known || !options.pool_settings.is_empty() {
             record.pool = pool(record.pool).await?;
         }
         if options.heartbeat_interval_ms.is_some() {
@@ -106,10 +138,11 @@ impl Members<'_> {
             .try_for_each(check_ports)
             .map_err(|error| error.hint(hint))?;
         if let Some((old_data, plan)) = old_data.zip(plan) {
-            old_data.restore(layout, &record, plan, self.notes).await?;
-        }
-        // Keep manual changes to the settings files, unless the options change.
-        if existing.as_ref() != Some(&record) {
+            let restore = old_data.restore((layout, &record), plan, &overrides, self.notes);
+            restore.await?;
+            record.save(layout)?;
+        } else if existing.as_ref() != Some(&record) {
+            // Manual changes to the settings files are kept, unless the options change.
             if let Some(existing) = &existing {
                 for copy in settings::keep_changed(layout, existing)? {
                     tell!(
@@ -224,16 +257,32 @@ fn note_other_folder(record: &Record, notes: Notes) {
 /// Check that an existing cluster is down, and has the given number of nodes and base port.
 fn check_existing(layout: &Layout, record: &Record, options: &ClusterOptions) -> Result {
     let (dir, count, port) = (layout.dir().display(), record.nodes.len(), record.base_port);
-    if options.from.is_some() {
-        return Err(failed!("there is already a cluster in {dir}")
-            .hint("remove --from to start it, or choose a new directory with --dir"));
+    let command = |verb: &str| match options.is_default_dir {
+        true => format!("`snakepit cluster {verb}`"),
+        false => format!("`snakepit cluster {verb} --dir {dir}`"),
+    };
+    let (up, down) = (command("up"), command("down"));
+    let running = record.nodes.iter().find(|node| node.running().is_some());
+    if record.restored && !record.begun && (running.is_some() || options.from.is_some()) {
+        return Err(failed!(
+            "the restore into {dir} is complete, but its nodes have not all joined"
+        )
+        .hint(format!("run {down}, and then {up}")));
     }
-    if let Some(node) = record.nodes.iter().find(|node| node.running().is_some()) {
-        let id = node.id;
+    if options.from.is_some() {
+        let origin = match record.restored {
+            true => "was restored earlier",
+            false => "is not the result of a restore",
+        };
+        return Err(failed!("there is already a cluster in {dir}, which {origin}").hint(format!(
+            "to use it, run {up}; to replace it, run {down}, move its directory away, and run this command again"
+        )));
+    }
+    if let Some(node) = running {
+        let (id, status) = (node.id, command("status"));
         return Err(
-            failed!("the cluster in {dir} is already running: node {id} is up").hint(
-                "check it with `snakepit cluster status`, or stop it with `snakepit cluster down`",
-            ),
+            failed!("the cluster in {dir} is already running: node {id} is up")
+                .hint(format!("check it with {status}, or stop it with {down}")),
         );
     }
     if record.nodes.is_empty() {

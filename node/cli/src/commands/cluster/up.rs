@@ -45,7 +45,8 @@ pub(crate) struct Args {
     /// Leader heartbeat interval in milliseconds; a new leader is elected after 12 to 16 missed heartbeats
     #[arg(long, value_parser = clap::value_parser!(u64).range(10..=60_000), value_name = "MS")]
     heartbeat_ms: Option<u64>,
-    /// Create the cluster from a backup (a directory or an s3:// URL) or a stopped cluster; the source is not modified
+    /// Create the cluster from a backup (a directory or an s3:// URL) or a stopped cluster; the source is not modified. A
+    /// stopped cluster's keys, addresses, pools and settings are kept, except for its archives and what other options set
     #[arg(long, value_name = "SOURCE")]
     from: Option<PathBuf>,
     /// Restore to this point in time: a log position, or a time such as 2026-11-26T12:00:00Z
@@ -84,7 +85,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         address: args.address,
         heartbeat_interval_ms: args.heartbeat_ms,
         from: args.from.map(|source| (source, plan)),
-        changes_pool: args.pool.is_given(),
+        pool_settings: args.pool.settings(),
         is_default_dir: args.cluster.is_default(),
     };
     let members = context.members(args.wait);

@@ -7,6 +7,7 @@ use snakepit_admin::pools::{
     CLUSTER_ORIGIN, PoolStatus, Readiness, broken_pool, fetch, wait_for_workers,
 };
 use snakepit_client::Client;
+use snakepit_local::inherit::Setting;
 use snakepit_local::python::{self, folder_of};
 use snakepit_local::{ADAPTER, POOL, PoolSpec};
 use tokio::time::Instant;
@@ -88,10 +89,20 @@ pub(super) struct PoolArgs {
 impl PoolArgs {
     /// Whether any of these options was passed.
     pub fn is_given(&self) -> bool {
-        self.workers.is_some()
-            || self.slots.is_some()
-            || self.adapter.is_some()
-            || self.python.is_some()
+        !self.settings().is_empty()
+    }
+
+    /// The settings of the default pool that these options choose.
+    pub fn settings(&self) -> Vec<Setting> {
+        let options: [(bool, &[&'static str]); 4] = [
+            (self.workers.is_some(), &["size"]),
+            (self.slots.is_some(), &["slots", "concurrency"]),
+            (self.adapter.is_some(), &["adapter", "cwd"]),
+            (self.python.is_some(), &["python", "venv"]),
+        ];
+        let given = options.into_iter().filter(|(is_given, _)| *is_given);
+        let names = given.flat_map(|(_, names)| names);
+        names.map(|name| ("pool", *name)).collect()
     }
 
     /// The first option that asks for other workers than those of `pool`.

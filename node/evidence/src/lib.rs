@@ -2,7 +2,7 @@
 //!
 //! | Module | |
 //! |---|---|
-//! | `event`, `payload` | events as table rows and as JSON |
+//! | `event`, `payload` | events as table rows and as JSON, and the search for a value |
 //! | `selection`, `newest`, `filter`, `job_tools`, `log`, `session_calls` | which events to read, and where |
 //! | `source`, `batches` | events of a running cluster, a stopped node or a backup |
 //! | `bases` | states from which a replay can begin |
@@ -42,4 +42,4 @@ pub mod verify;
 pub mod writes;
 
 pub use payload::values::inflated_start;
-pub use payload::{list_change_text, value_json};
+pub use payload::{ValueSearch, list_change_text, value_json};

@@ -118,6 +118,7 @@ user set ann --role auditor
 user ls => ann
 user rm ann
 log replay -s s
+log search value
 log tail --from 1 --limit 1
 log state --at 0s -s s
 log diff 1 0s -s s

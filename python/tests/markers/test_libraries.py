@@ -2,14 +2,11 @@
 
 import contextlib
 import types
-from base64 import b64encode
-from urllib.parse import quote_plus
 
 import pytest
 
 from snakepit.errors import ToolError
 from tests.jobs.nodes import Nodes
-from tests.manual.examples import examples_of
 from tests.markers import search, services
 from tests.mcp.clients import packages
 from tests.support.waiting import WAIT_S
@@ -66,20 +63,3 @@ def test_handlers_get_the_failure_and_nobody_gets_the_request(nodes):
         assert f"in {name}" in caught.value.traceback
     session["control"] = b"MARK0control0"
     assert search.in_events(nodes.client) == search.in_files(nodes.cluster.dir) == {"control"}
-
-
-@examples_of("docs/operations/security.md", "Secrets", "python")
-def test_the_manual_finds_a_key_in_each_encoding_that_stored_failures_have(nodes, examples):
-    key = "MARK0the/key+0"
-    leaks = {
-        "header": f"Bearer {key}",
-        "url": f"https://shop.test/?key={quote_plus(key)}",
-        "bytes": [f"ann:{key}".encode()],
-        **{f"basic-{user}": b64encode(f"{user}:{key}".encode()).decode() for user in ("a", "al", "ann")},
-    }
-    for name, value in {**leaks, "clean": "MARK0other0"}.items():
-        nodes.client.create_session(name)["failure"] = value
-    [recipe] = examples
-    scope = {}
-    exec(recipe.text, scope)
-    assert scope["sessions_with"](nodes.client, key) == set(leaks)

@@ -102,6 +102,10 @@ def plant_elsewhere(client):
     wait_until(lambda: list(client.log(events=["SessionExpired"])))
 
 
+def found_by_search(site, *options):
+    return {name for name in ALL if site.json("log", "search", mark(name), *options)}
+
+
 def use_archive(site, name):
     (site.folder / name).mkdir()
     site.set(SNAKEPIT_ARCHIVE__URL=str(site.folder / name))
@@ -140,10 +144,11 @@ def test_each_marker_is_gone_or_its_kind_is_named(site):
     site.json("backup", "old-backup", "--keys", "old-keys", "--config", site.nodes[0].settings)
     [old] = site.stop()
     assert in_files(ALL, site.folder / "old-backup") == in_files(ALL, site.folder / "old-archive") == ALL
+    assert found_by_search(site, "--dir", "old-backup") == ALL
 
     for name, option, gone in [
         ("incident", ["--remove-session", session.id, "--remove-session", "other"], OF_SESSION),
-        ("policy", ["--remove-before", "10m"], OF_SESSION | OLD),
+        ("policy", ["--remove-before", "10min"], OF_SESSION | OLD),
     ]:
         output = site.text("restore", "old-backup", *option, "--dry-run")
         assert [kind for kind, text in SURVIVORS.items() if text not in output] == []
@@ -153,6 +158,7 @@ def test_each_marker_is_gone_or_its_kind_is_named(site):
         site.grow(name)
         site.json("backup", f"{name}-backup", "--keys", f"{name}-keys", "--config", site.nodes[0].settings)
         wait_until(lambda: any(site.folder.glob(f"{name}-archive/*.index")))  # noqa: B023
+        assert found_by_search(site) == ALL - gone
         for folder in (*site.stop(), site.folder / f"{name}-backup", site.folder / f"{name}-archive"):
             assert in_files(gone, folder) == set(), folder
         assert in_files(ALL, site.folder / f"{name}-backup") == ALL - gone

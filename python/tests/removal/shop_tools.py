@@ -1,8 +1,12 @@
 """A shop whose workflows finish, wait, fail, and have children in other sessions."""
 
+import dataclasses
+import sys
+
 from snakepit import Session, Transaction, connect, durable, step, tool, workflow
 
 YEAR_S = 365 * 86400
+HIDING_PLACES = ("stdout", "stderr", "step-bytes", "step-object", "large-step-object", "result-bytes")
 
 
 @step(retries=0)
@@ -39,3 +43,28 @@ def hourly() -> None:
 @tool
 def echo(value: str = "") -> str:
     return value
+
+
+@dataclasses.dataclass
+class Card:
+    owner: str
+    notes: str = ""
+
+
+@step
+def produce(kind: str, backwards: str) -> object:
+    secret = backwards[::-1]
+    values = {
+        "step-bytes": secret.encode(),
+        "step-object": (Card(secret), {1, 2}),
+        "large-step-object": Card(secret, notes="long " * 10_000),
+    }
+    return values.get(kind)
+
+
+@workflow
+def hides(kind: str, backwards: str) -> bytes:
+    produce(kind, backwards)
+    if kind in ("stdout", "stderr"):
+        print(backwards[::-1], file=getattr(sys, kind))
+    return backwards[::-1].encode() if kind == "result-bytes" else b""

@@ -6,6 +6,7 @@ mod events;
 mod export;
 mod long_values;
 mod printing;
+mod search;
 mod state;
 mod tree;
 mod verify;
@@ -19,6 +20,11 @@ use crate::{Context, Result};
 pub(crate) enum Verb {
     /// Print the event log: who changed what, in which tool call, on which worker
     Replay(EventOptions),
+    /// List the events that hold a value, such as a leaked secret
+    ///
+    /// This searches every part of every event, including output, bytes and the files of releases. It also finds the value
+    /// if it is escaped, percent-encoded, in Base64, or compressed with zlib. Sealed values can't be searched.
+    Search(search::Args),
     /// Replay each node's log and compare the result with the node's current state, or verify an export or a receipt
     Verify(verify::Args),
     /// Export events as JSON lines or Parquet, or write a session's receipt
@@ -79,6 +85,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     let context = &context;
     match verb {
         Verb::Replay(selection) => events::replay(context, selection).await,
+        Verb::Search(args) => search::run(context, args).await,
         Verb::Verify(args) => verify::run(context, &args).await,
         Verb::Export(args) => export::run(context, args).await,
         Verb::Tail(args) => events::tail(context, args).await,

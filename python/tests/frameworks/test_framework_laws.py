@@ -6,7 +6,6 @@ A mode is a way to run an agent: as a chat `turn`, in a `workflow`, or in anothe
 import contextlib
 import importlib
 import sys
-import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -97,8 +96,9 @@ class Stage:
 
     def shown(self, job, mode):
         """What a reader sees."""
-        items = job.stream() if mode == "turn" else self.session.get("chat", [])
-        return "".join(it for it in items if isinstance(it, str))
+        if mode == "turn":
+            return "".join(job.stream())
+        return "".join(part.get("text", "") for part in self.session.get("chat", []))
 
     def reasons(self):
         """The reasons of the session's jobs. A workflow may leave its agent to a child."""
@@ -292,11 +292,11 @@ def test_law_5_an_mcp_server_may_change_its_tools(stage, mode):
 @streamed_modes
 def test_law_5_a_stop_ends_the_request(stage, mode, api):
     stage.build(pay("ann"), api=api)
+    stage.provider.fail("lead 1", Hang(lambda: job.stop()))  # noqa: PLW0108
+    stage.client.pause_jobs()
     job = stage.session.submit(mode, text="Go")
-    stopper = threading.Thread(target=job.stop)
-    stage.provider.fail("lead 1", Hang(stopper.start))
+    stage.client.resume_jobs()
     stage.client.run_jobs()
-    stopper.join()
     assert stage.provider.hung_up.wait(WAIT_S)
     assert job.status().has_ended
     assert job.status().state != "failed"

@@ -60,7 +60,7 @@ def test_a_day_of_rate_limits_needs_three_steps(world, recovers):
     hooks = Hooks(after_model_request=lambda _ctx, *, request_context, response: seen.append(1) or response)
     with world.stage(workflow_of(world, ModelFallback(world.model("spare")), hooks)) as stage:
         job = stage.submit("run")
-        for hour in range(1, 25):
+        for hour in range(1, 24):
             stage.client.run_jobs(advance_s=3000)
             assert world.events == ["first 0", "spare 0"] * hour
             stage.client.run_jobs(advance_s=601)

@@ -1,6 +1,7 @@
 """Features from pydantic-ai's guides behave in a workflow as in a `@durable` job, or say why they can't."""
 
 import asyncio
+import contextlib
 import re
 import traceback
 import warnings
@@ -11,7 +12,8 @@ import pytest
 from pydantic_ai import capabilities
 from pydantic_ai.models.fallback import FallbackModel
 
-from snakepit import durable, errors, workflow
+from snakepit import AsyncSession, durable, errors, workflow
+from snakepit.integrations._pydantic_ai import runs
 from tests.frameworks.agent_stage import DELEGATES, World, refusal, send
 
 FEATURES = []
@@ -177,12 +179,20 @@ async def marked_delegation(world):
     return await delegation_with(world, DELEGATES)
 
 
-@feature(advice="sub-agent inside the step tool delegate.*snakepit_delegates")
+@feature(advice="(?s)tool delegate runs a sub-agent that has tools.*snakepit_delegates")
 async def unmarked_delegation(world):
     return await delegation_with(world, None)
 
 
-@feature(advice="sub-agent without steps.*SnakepitSteps")
+@feature
+async def unmarked_sub_agent_without_tools(world):
+    async def delegate() -> str:
+        return (await ai.Agent(world.model("clerk")).run("Help")).output
+
+    return await world.agent("lead", [("delegate", {})], tools=[delegate]).run("Go")
+
+
+@feature
 async def sub_agent_without_steps(world):
     async def delegate() -> str:
         return (await ai.Agent(world.model("clerk")).run("Help")).output
@@ -192,7 +202,7 @@ async def sub_agent_without_steps(world):
     )
 
 
-@feature(advice="sub-agent inside the step output.*run it from the workflow")
+@feature(advice="(?s)output runs a sub-agent that has tools.*run it from the workflow")
 async def hand_off_in_an_output_function(world):
     async def route() -> str:
         return (await world.agent("clerk").run("Help")).output
@@ -267,16 +277,47 @@ def test_a_workflow_matches_a_durable_job(function, advice):
         assert re.search(advice, found[2])
 
 
-@pytest.mark.filterwarnings("error")
-def test_the_warning_about_a_sub_agent_fails_no_test():
+def test_a_sub_agent_with_tools_blocks_a_workflow_until_its_tool_is_marked():
+    world, metadata = World(), {}
+    world.hooks["send eve"] = lambda: asyncio.sleep(0.05)
+    world.fail("clerk 1", refusal(429))
+
+    async def delegate(ctx: ai.RunContext[AsyncSession]) -> None:
+        await ctx.deps.append("notes", "delegated")
+        with contextlib.suppress(Exception):
+            await world.agent("clerk", send("ann", "bob")).run("Help")
+
+    @workflow
+    async def run(session: AsyncSession) -> None:
+        tools = [ai.Tool(delegate, metadata=metadata)]
+        await world.agent("lead", [("delegate", {}), *send("eve")], tools=tools).run("Go", deps=session)
+
+    with world.stage(run) as stage:
+        job = stage.session.job("order")
+        with pytest.raises(errors.Refused, match="snakepit_delegates"):
+            stage.session.submit("run", job_name="order")
+        with pytest.raises(errors.Refused, match="snakepit_delegates"):
+            job.retry().result()
+        assert world.events == ["lead 0", "send eve"]
+        metadata.update(DELEGATES)
+        stage.result(job.retry())
+        assert stage.session["notes"] == ["delegated"]
+    assert sorted(world.events[2:]) == ["clerk 0", "clerk 1", "clerk 1", "lead 1", "send ann", "send bob"]
+
+
+def test_a_tool_that_an_earlier_release_has_begun_finishes_as_a_step(monkeypatch):
     world = World()
+    world.fail("clerk 0", refusal(429, 60))
 
     @workflow
     async def run() -> None:
         await delegation_with(world, None)
 
     with world.stage(run) as stage:
-        job = stage.submit("run")
+        with monkeypatch.context() as earlier:
+            earlier.setattr(runs, "_FOLLOWS_SUB_AGENTS", "absent")
+            earlier.setattr(runs, "follows_sub_agents", lambda: False)
+            job = stage.suspended(stage.submit("run"))
+        stage.client.run_jobs(advance_s=61)
         stage.result(job)
-        assert "snakepit_delegates" in job.status().reason
         assert world.journal(job) == ["model", "tool delegate", "model"]

@@ -112,12 +112,13 @@ def test_the_model_sees_the_same_as_in_another_job(source):
     assert seen[2:4] == expected
 
 
+@pytest.mark.usefixtures("ledger")
 def test_the_workflow_itself_cannot_use_the_server():
     @workflow
     async def run() -> None:
-        await MCPToolset(mcp_server.server).list_resources()
+        await over_stdio().list_resources()
 
-    with World().stage(run) as stage, pytest.raises(Refused, match=r"(?s)MCP server.*into a step"):
+    with World().stage(run) as stage, pytest.raises(Refused, match=r"(?s)a process.*into a step"):
         stage.submit("run")
 
 

@@ -127,21 +127,11 @@ async def keep_table(ctx: ai.RunContext[Deps]) -> None:
     ctx.deps.notes["table"] = UserList([1])
 
 
-async def delegate_without_steps() -> None:
-    helper = ai.Agent("test")
-    await helper.run("Help")
-    # The name is inferred from this frame, and would be part of the agent's keys.
-    assert helper.name == "helper"
-
-
-@pytest.mark.parametrize(
-    ("tool", "warning"), [(keep_table, "a replay fails the job"), (delegate_without_steps, "has no steps")]
-)
-def test_the_first_attempt_warns(tool: Any, warning: str) -> None:
+def test_the_first_attempt_warns() -> None:
     async def run() -> None:
-        await agent_with(tool).run("Go", deps=Deps())
+        await agent_with(keep_table).run("Go", deps=Deps())
 
-    with testing.connect([run]) as client, pytest.warns(RuntimeWarning, match=warning):
+    with testing.connect([run]) as client, pytest.warns(RuntimeWarning, match="a replay fails the job"):
         client.submit("run").result()
 
 
@@ -150,7 +140,8 @@ def test_state_that_outlives_an_attempt_is_not_changed_twice() -> None:
         ctx.deps.append("tea")
 
     items: list[str] = []
-    twice(lambda _: agent_with(add).run("Go", deps=items))
+    agent = ai.Agent(caller([], "add"), tools=[add], capabilities=[SnakepitSteps(ignore=["deps"])])
+    twice(lambda _: agent.run("Go", deps=items))
     assert items == ["tea"]
 
 
@@ -190,9 +181,7 @@ def test_usage_includes_replayed_tools_and_sub_agents() -> None:
 
 
 @pytest.mark.parametrize("has_steps", [False, True])
-def test_an_interrupted_sub_agent_continues_or_warns(
-    has_steps: bool, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_an_interrupted_sub_agent_continues(has_steps: bool) -> None:
     mails: list[int] = []
 
     def respond(messages: list[ai.ModelMessage], _: Any) -> ai.ModelResponse:
@@ -210,7 +199,8 @@ def test_an_interrupted_sub_agent_continues_or_warns(
         await inner.run("Help")
 
     twice(lambda _: agent_with(delegate).run("Go"))
-    assert (len(mails), "a sub-agent in the step" in caplog.text) == ((1, False) if has_steps else (2, True))
+    # The name is inferred from the caller's frame, and is part of the agent's keys.
+    assert (mails, inner.name) == ([1], "inner")
 
 
 def test_output_functions_and_validators_run_once() -> None:

@@ -13,9 +13,8 @@ import pytest
 from pydantic_ai.models.wrapper import WrapperModel
 
 from snakepit import AsyncSession, changed, durable, testing, workflow
-from snakepit._tools._workflow import find_obstacle
 from snakepit.errors import Refused, ToolError
-from snakepit.integrations.pydantic_ai import chat_turn
+from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn
 from tests.frameworks import workflow_tools
 from tests.frameworks.test_pydantic_ai import question
 from tests.frameworks.workflow_tools import scripted
@@ -264,66 +263,23 @@ def test_a_sync_workflow_cannot_run_an_agent():
         client.submit("run")
 
 
-AGENT_USES = """
-from pydantic_ai import Agent
-from snakepit import durable, step, workflow
-from snakepit.integrations.pydantic_ai import SnakepitSteps
-
-agent, plain = Agent("test", capabilities=[SnakepitSteps()]), Agent("test")
-agents = {"a": agent}
-async def helper(): await agent.run("Go")
-class Service:
-    async def ask(self): await helper()
-@step
-async def in_step(): await helper()
-@durable
-async def chat(): await helper()
-@workflow
-async def run(session): await """
-
-
-@pytest.mark.parametrize(
-    ("use", "needs_names"),
-    [
-        ("agent.run()", True),
-        ("agents['a'].run()", True),
-        ("Service().ask()", True),
-        ("plain.run(capabilities=[SnakepitSteps()])", True),
-        ("in_step()", False),
-        ("session.submit(chat)", False),
-        ("session.ask(plain.name)", False),
-    ],
-)
-def test_a_missing_private_name_is_found_before_a_workflow_runs(use, needs_names, monkeypatch):
-    obstacles = []
-    for module in ("integrations._pydantic_ai.steps", "_tools._workflow"):
-        monkeypatch.setattr(f"snakepit.{module}.obstacles", obstacles)
-    names = {"__name__": __name__}
-    exec(AGENT_USES + use, names)
-    runpy.run_path(chat_turn.__code__.co_filename)
-    assert not find_obstacle(names["run"])
+def test_a_missing_private_name_is_found_on_import(monkeypatch):
     monkeypatch.delattr("pydantic_ai.durable_exec._toolset.guard_run_context")
-    runpy.run_path(chat_turn.__code__.co_filename)
-    assert ("guard_run_context" in find_obstacle(names["run"])) == needs_names
+    with pytest.raises(ImportError, match=r"lacks .*guard_run_context.* pin pydantic-ai-slim"):
+        runpy.run_path(chat_turn.__code__.co_filename)
 
 
-def test_a_missing_private_name_blocks_only_workflows(monkeypatch):
-    monkeypatch.delattr("pydantic_ai.durable_exec._toolset.guard_run_context")
-    monkeypatch.setattr("snakepit.integrations._pydantic_ai.steps.obstacles", [])
-    runpy.run_path(chat_turn.__code__.co_filename)
+def test_a_subclass_cannot_drop_the_steps():
+    class Own(SnakepitSteps):
+        async def for_run(self, _ctx):
+            return self
 
     @durable
-    async def job() -> None:
-        await scripted().run("Go", model="test")
-
-    @workflow
     async def run() -> None:
-        await scripted().run("Go", model="test")
+        await ai.Agent("test", capabilities=[Own()]).run("Go")
 
-    with testing.connect([job, run]) as client:
-        client.submit("job").result()
-        with pytest.raises(Refused, match=r"(?s)lacks .*guard_run_context.* pin pydantic-ai-slim"):
-            client.submit("run").result()
+    with testing.connect([run]) as client, pytest.raises(ToolError, match="for_run"):
+        client.submit("run").result()
 
 
 def test_counting_tokens_is_a_step():

@@ -13,7 +13,7 @@ from pydantic_ai.models.function import FunctionModel
 
 from snakepit import AsyncSession, workflow
 from snakepit.integrations.pydantic_ai import SnakepitSteps
-from tests.frameworks.agent_stage import emit_text
+from tests.frameworks.agent_stage import DELEGATES, emit_text
 from tests.workflows.pattern_tools import DAY, do
 
 
@@ -75,13 +75,15 @@ async def research(session: AsyncSession) -> list[Any]:
         return messages
 
     agent = scripted(
-        {look: {"order": "a"}, count: {}, delegate: {}},
+        {look: {"order": "a"}, count: {}, "delegate": {}},
         {look: {"order": "A"}},
         {"final_result": {"title": "late"}},
         output_type=Ticket,
         instructions=lambda: "Be brief",
         hooks=[ProcessHistory(measure)],
     )
+
+    agent.tool(metadata=DELEGATES)(delegate)
 
     @agent.output_validator
     async def file(ctx: ai.RunContext[Any], ticket: Ticket) -> Ticket:

@@ -169,8 +169,10 @@ class _Request(BaseHTTPRequestHandler):
     def begin(self, status: int, content_type: str) -> None:
         self.send_response_only(status)
         # Snakepit retries, not the provider's SDK.
-        for header in (("Content-Type", content_type), ("Retry-After", "0"), ("X-Should-Retry", "false")):
+        for header in (("Content-Type", content_type), ("X-Should-Retry", "false")):
             self.send_header(*header)
+        if status == 429:
+            self.send_header("Retry-After", "0")
         self.end_headers()
 
     def delta(self, delta: dict[str, Any], finish_reason: str | None = None) -> None:

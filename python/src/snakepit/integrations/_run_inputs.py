@@ -73,7 +73,10 @@ class RunInputs:
         self._digests[deps_name] = digest(None)
         for name, value in fields.items():
             if (part := f"{deps_name}.{name}") not in self._ignored and not _is_secret(name, value):
-                self._digests[part] = digest(_plain(value, (id(deps),)))
+                form = _plain(value, (id(deps),))
+                # An empty entry, or one that has only a client, counts as a missing one.
+                if not self._is_map or form not in (None, []):
+                    self._digests[part] = digest(form)
 
     @functools.cached_property
     def stored(self) -> dict[str, str]:

@@ -23,17 +23,16 @@ with needs_extra("pydantic-ai"):
     from pydantic_ai.agent import AbstractAgent
     from pydantic_ai.ui.vercel_ai import VercelAIAdapter
 
-from snakepit.integrations._pydantic_ai import mcp as _mcp
+from snakepit.integrations._pydantic_ai import internals as _internals
 from snakepit.integrations._pydantic_ai import messages as _messages
 from snakepit.integrations._pydantic_ai import runs as _runs
 from snakepit.integrations._pydantic_ai.chat import SDK_VERSION, Attempt, read_history
-from snakepit.integrations._pydantic_ai.steps import SnakepitSteps, check_private_names, has_steps
+from snakepit.integrations._pydantic_ai.steps import SnakepitSteps, with_steps
 
 __all__ = ["SnakepitSteps", "chat_turn", "ui_messages"]
 
-_runs.watch(has_steps)
-_mcp.watch()
-check_private_names()
+_internals.check()
+_runs.watch(with_steps)
 
 
 async def chat_turn(
@@ -64,8 +63,7 @@ async def chat_turn(
     results: list[ai.AgentRunResult[Any] | ai.RunCancelled] = []
     # Cancelling the adapter's stream instead would lose the partial answer.
     stop = options.pop("cancellation_token", None) or ai.CancellationToken()
-    extra = list(options.get("capabilities") or ())
-    options["capabilities"] = extra if has_steps(agent, extra) else [*extra, SnakepitSteps()]
+    options["capabilities"] = with_steps(agent, options.get("capabilities"))
     events = _Events(await attempt.run(cancellation_token=stop, **options))
     chunks = attempt.adapter.transform_stream(
         events.read(), on_complete=results.append, on_cancel=results.append

@@ -23,9 +23,9 @@ from snakepit.integrations._parts import ROOM_BYTES
 from snakepit.integrations._pydantic_ai import messages
 from snakepit.integrations._pydantic_ai.abridge import load_for_model
 from snakepit.integrations._pydantic_ai.history import SUPERSEDED, Checkpoint, Outcome, Turn, reconcile
+from snakepit.integrations._pydantic_ai.job import record_decision
 from snakepit.integrations._pydantic_ai.messages import Message, Part
 from snakepit.integrations._pydantic_ai.recorder import CHECKPOINTS, Checkpoints, Recorder
-from snakepit.integrations._pydantic_ai.steps import record_decision
 from snakepit.integrations._ui_stream import answer_id, approvals_in, replaces_answer
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Any, Final
 
 import pydantic_ai as ai
@@ -15,10 +15,9 @@ from pydantic_ai.capabilities import AbstractCapability, ProcessEventStream
 
 from snakepit._running import warn_once, workflow_body
 from snakepit._tools._until_stopped import close_async
-from snakepit.integrations._pydantic_ai import effects, runs
+from snakepit.integrations._pydantic_ai import internals, runs
+from snakepit.integrations._pydantic_ai.run import Handler
 from snakepit.worker._jobs._steps import step
-
-Handler = Callable[[ai.RunContext[Any], AsyncIterable[Any]], Awaitable[None]]
 
 _MODEL_EVENTS: Final = (ai.PartStartEvent, ai.PartDeltaEvent, ai.PartEndEvent, ai.FinalResultEvent)
 _CALL_EVENTS: Final = ("function_tool_call", "output_tool_call")
@@ -51,10 +50,10 @@ class EventSteps(AbstractCapability[Any]):
 
     async def _deliver(self, ctx: ai.RunContext[Any], event: Any) -> None:
         is_workflow = workflow_body.get() is not None
-        own = effects.isolated(ctx) if is_workflow else ctx
+        own = internals.isolated(ctx) if is_workflow else ctx
 
         async def deliver(kind: str, tool_call_id: str | None) -> None:  # noqa: ARG001
-            with effects.threads(are_allowed=True) if is_workflow else contextlib.nullcontext():
+            with internals.threads(are_allowed=True) if is_workflow else contextlib.nullcontext():
                 await self._handler(own, _chain(event))
 
         subject = event.event_kind, getattr(event, "tool_call_id", None)
@@ -81,7 +80,7 @@ async def forward_emitted(handler: Handler | None, ctx: ai.RunContext[Any]) -> A
                 # Failing the step would repeat its tool.
                 warn_once(f"an event_stream_handler raised {type(error).__name__} for a tool's own event")
 
-    effects.redirect_events(ctx, queue.put_nowait)
+    internals.redirect_events(ctx, queue.put_nowait)
     task = asyncio.create_task(forward())
     try:
         yield

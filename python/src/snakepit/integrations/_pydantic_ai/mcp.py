@@ -1,81 +1,91 @@
-"""Lets a workflow's agent use MCP toolsets, which connect only inside steps.
-
-Toolsets can come from factories, capabilities and wrappers of any class. What they all have in common is that
-pydantic-ai calls `for_run` on each, so that is where an `MCPToolset` gets its wrapper.
-"""
+"""Lets a workflow's agent use MCP toolsets, which connect only inside steps."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import dataclasses
 import functools
+import inspect
 import sys
 from collections.abc import AsyncIterator
-from typing import Any, Final
+from contextvars import ContextVar
+from typing import Any, Final, Self
 
 import pydantic_ai as ai
 from pydantic import TypeAdapter
+from pydantic_ai.toolsets import DynamicToolset
 
 from snakepit._running import workflow_body
-from snakepit.integrations._pydantic_ai import effects, outcomes, runs, telemetry
+from snakepit.integrations._pydantic_ai import internals, runs
+from snakepit.integrations._pydantic_ai.run import SIGNALS, running_call
 from snakepit.worker._workflows._model import OWN_BRANCH
 
-_MODULE: Final = "pydantic_ai.mcp"
+# The extra of a tool's step during which a server has announced other tools.
+TOOLS_CHANGED: Final = "tools_changed"
+# While a run collects its tools: how many of its steps have had that extra.
+tool_changes: Final = ContextVar("snakepit_tool_changes", default=0)
 # MCP's codes for a closed connection and an unknown session. pydantic-ai passes these errors on to the model.
 _SESSION_ERRORS: Final = (-32000, -32600)
 
 
-def watch() -> None:
-    """Adapt `MCPToolset` now, or when it is imported, which is slow and needs another package."""
-    if _MODULE in sys.modules:
-        _adapt(sys.modules[_MODULE].MCPToolset)
-        return
-    base: Any = ai.AbstractToolset
-    inherited = base.__init_subclass__.__func__
+def adapt(toolset: Any, *, for_run: bool = False) -> Any:
+    """Wrap each `MCPToolset` in a toolset, and for a run, those that its factories will return."""
+    # Importing it would be slow, and needs another package.
+    if (module := sys.modules.get("pydantic_ai.mcp")) and isinstance(toolset, module.MCPToolset):
+        internals.check_mcp()
+        return _Unconnected(toolset)
+    if toolset is None or isinstance(toolset, _Unconnected):
+        return toolset
+    if isinstance(toolset, DynamicToolset):
+        return _adapt_factory(toolset) if for_run else toolset
+    if isinstance(toolset, ai.WrapperToolset):
+        inner = adapt(toolset.wrapped, for_run=for_run)
+        return toolset if inner is toolset.wrapped else dataclasses.replace(toolset, wrapped=inner)
+    if isinstance(toolset, ai.CombinedToolset):
+        members = [adapt(it, for_run=for_run) for it in toolset.toolsets]
+        is_same = all(new is old for new, old in zip(members, toolset.toolsets, strict=True))
+        return toolset if is_same else dataclasses.replace(toolset, toolsets=members)
+    return toolset.visit_and_replace(lambda leaf: leaf if leaf is toolset else adapt(leaf, for_run=for_run))
 
-    def on_subclass(kind: Any, /, **options: Any) -> None:
-        inherited(kind, **options)
-        if (kind.__module__, kind.__name__) == (_MODULE, "MCPToolset"):
-            _adapt(kind)
 
-    base.__init_subclass__ = classmethod(on_subclass)
+def _adapt_factory(toolset: DynamicToolset[Any]) -> DynamicToolset[Any]:
+    # A run keeps its session for as long as it gets the same object.
+    last: list[Any] = [None, None]
+
+    async def create(ctx: ai.RunContext[Any]) -> Any:
+        made = toolset.toolset_func(ctx)
+        made = await made if inspect.isawaitable(made) else made
+        if made is not last[0]:
+            last[:] = made, adapt(made, for_run=True)
+        return last[1]
+
+    own = copy.copy(toolset)
+    own.toolset_func = create
+    return own
 
 
-def _adapt(kind: Any) -> None:
-    if hasattr(kind.for_run, "is_adapted"):
-        return
-    for_run = kind.for_run
-    connect: Any = getattr(kind, "_connected", None)
+@dataclasses.dataclass
+class _Unconnected(ai.WrapperToolset[Any]):
+    """In a workflow, `async with agent:` doesn't connect, and each run gets its own session."""
 
-    async def wrap(toolset: Any, ctx: ai.RunContext[Any]) -> Any:
-        own = await for_run(toolset, ctx)
+    @property
+    def id(self) -> str | None:
+        return self.wrapped.id
+
+    async def __aenter__(self) -> Self:
+        return await super().__aenter__() if workflow_body.get() is None else self
+
+    async def __aexit__(self, *details: Any) -> bool | None:
+        return await super().__aexit__(*details) if workflow_body.get() is None else None
+
+    async def for_run(self, ctx: ai.RunContext[Any]) -> Any:
+        own = await self.wrapped.for_run(ctx)
         # Journals without this branch may have used a connected toolset, which had cached its tools.
         if (body := workflow_body.get()) is None or not body.changed(f"{OWN_BRANCH}MCP steps"):
             return own
-        return _Server(effects.with_own_session(own))
-
-    def only_outside_workflows(method: Any, *, returns_self: bool) -> Any:
-        @functools.wraps(method)
-        async def call(toolset: Any, *arguments: Any) -> Any:
-            if workflow_body.get() is None:
-                return await method(toolset, *arguments)
-            return toolset if returns_self else None
-
-        return call
-
-    def connected(toolset: Any) -> Any:
-        if (body := workflow_body.get()) is not None:
-            body.refuse("the workflow's function sends a request to an MCP server")
-        return connect(toolset)
-
-    vars(wrap)["is_adapted"] = True
-    kind.for_run = wrap
-    # This makes `async with agent:` work. Each run connects by itself.
-    kind.__aenter__ = only_outside_workflows(kind.__aenter__, returns_self=True)
-    kind.__aexit__ = only_outside_workflows(kind.__aexit__, returns_self=False)
-    if connect is not None:
-        kind._connected = connected
+        return _Server(internals.with_own_session(own), own)
 
 
 @dataclasses.dataclass
@@ -96,10 +106,16 @@ class _Server(ai.WrapperToolset[Any]):
     """One run's use of a server. Its first step in an attempt opens a session, which later ones share."""
 
     wrapped: Any
+    # The toolset that it has copied, which gets the server's notifications.
+    original: Any
 
     def __post_init__(self) -> None:
         self._resources = runs.body().resources
         self._listing: _Listing | None = None
+        self.wrapped.cache_tools = False
+        # The changes of the tools that the run had recorded at the last listing, and that steps have noticed.
+        self._listed_changes = 0
+        self._noticed_changes = internals.count_tool_changes(self.original)
         self._is_open = False
         self._lock = asyncio.Lock()
 
@@ -110,14 +126,19 @@ class _Server(ai.WrapperToolset[Any]):
     async def for_run(self, ctx: ai.RunContext[Any]) -> Any:  # noqa: ARG002
         return self
 
+    async def __aenter__(self) -> Self:
+        return self
+
     async def __aexit__(self, *_: Any) -> None:
         self._resources.release(self._close)
 
     async def get_tools(self, ctx: ai.RunContext[Any]) -> dict[str, Any]:
-        if effects.has_fixed_tools(self.wrapped):
+        if internals.has_fixed_tools(self.wrapped):
             return await super().get_tools(ctx)
-        if self._listing is None or not self.wrapped.cache_tools:
-            self._listing = await self._list(effects.isolated(ctx))
+        is_outdated = self._listed_changes < tool_changes.get() or not self.original.cache_tools
+        if self._listing is None or is_outdated:
+            self._listed_changes = tool_changes.get()
+            self._listing = await self._list(internals.isolated(ctx))
         return {it.name: self.wrapped.tool_for_tool_def(it, ctx=ctx) for it in self._listing.tools}
 
     async def get_instructions(self, ctx: ai.RunContext[Any]) -> Any:
@@ -131,27 +152,25 @@ class _Server(ai.WrapperToolset[Any]):
         if workflow_body.get() is not None:
             hint = "give its agent capabilities=[SnakepitSteps()], and don't mark the tool as delegating"
             runs.body().refuse(f"the MCP tool {name} is called outside a step", hint)
-        async with self._session():
-            return await super().call_tool(name, tool_args, ctx, tool)
+        try:
+            async with self._session():
+                return await super().call_tool(name, tool_args, ctx, tool)
+        finally:
+            changes = internals.count_tool_changes(self.original)
+            if changes != self._noticed_changes and (call := running_call.get()) is not None:
+                self._noticed_changes, call.extras[TOOLS_CHANGED] = changes, True
 
     async def _list(self, ctx: ai.RunContext[Any]) -> _Listing:
-        has_run = False
-
         async def list_tools(toolset: str | None) -> Any:  # noqa: ARG001
-            nonlocal has_run
-            has_run = True
-            with effects.threads(are_allowed=True):
-                async with self._session():
-                    tools = [it.tool_def for it in (await self.wrapped.get_tools(ctx)).values()]
-                    listing = _Listing(tools, await self.wrapped.get_instructions(ctx))
+            async with self._session():
+                self._noticed_changes = internals.count_tool_changes(self.original)
+                tools = [it.tool_def for it in (await self.wrapped.get_tools(ctx)).values()]
+                listing = _Listing(tools, await self.wrapped.get_instructions(ctx))
             return _listings().dump_python(listing, mode="json", exclude_defaults=True)
 
         # An id that the program hasn't set is derived from the URL, which may change or be secret.
-        name = effects.explicit_id(self.wrapped)
-        try:
-            stored = await runs.call_step(list_tools, "list tools", name, on_stop="interrupt")
-        finally:
-            telemetry.report_step(has_run=has_run)
+        name = internals.explicit_id(self.wrapped)
+        stored = await runs.call_step(list_tools, "list tools", name, on_stop="interrupt")
         return _listings().validate_python(stored)
 
     @contextlib.asynccontextmanager
@@ -166,7 +185,7 @@ class _Server(ai.WrapperToolset[Any]):
         except Exception as error:
             # The session may be broken, so the next try gets a new one.
             is_closed = getattr(error.__cause__, "code", None) in _SESSION_ERRORS
-            if is_closed or not isinstance(error, outcomes.SIGNALS):
+            if is_closed or not isinstance(error, SIGNALS):
                 with contextlib.suppress(Exception):
                     await self._close()
             raise
@@ -178,4 +197,4 @@ class _Server(ai.WrapperToolset[Any]):
                     self._is_open = False
                     await self.wrapped.__aexit__(None, None, None)
             finally:
-                await effects.end_idle_servers(self.wrapped)
+                await internals.end_idle_servers(self.wrapped)

@@ -22,8 +22,10 @@ from snakepit._tools._durable import current_job, mark_final, shared_key
 from snakepit.errors import SnakepitError
 from snakepit.integrations import _large_values
 from snakepit.integrations._parts import is_too_large
-from snakepit.integrations._pydantic_ai.effects import delivered_messages, emitted_events
+from snakepit.integrations._pydantic_ai.effects import delivered_messages
 from snakepit.integrations._pydantic_ai.history import Checkpoint, unrecorded
+from snakepit.integrations._pydantic_ai.internals import emitted_events
+from snakepit.integrations._pydantic_ai.job import JobRun
 from snakepit.integrations._pydantic_ai.messages import (
     Message,
     Part,
@@ -33,7 +35,6 @@ from snakepit.integrations._pydantic_ai.messages import (
     question_id,
     result_of,
 )
-from snakepit.integrations._pydantic_ai.steps import SnakepitSteps
 
 CHECKPOINTS: Final = "chat_checkpoints"
 
@@ -95,7 +96,7 @@ class Recorder(AbstractCapability[Any]):
 
     def get_ordering(self) -> CapabilityOrdering:
         """See replayed requests too."""
-        return CapabilityOrdering(position="outermost", wraps=[SnakepitSteps])
+        return CapabilityOrdering(position="outermost", wraps=[JobRun])
 
     def messages(self, live: list[ai.ModelMessage], run_id: str | None) -> list[Message]:
         """The turn's messages so far. `live` is the run's own list."""

@@ -18,8 +18,10 @@ from pydantic_ai.models.wrapper import WrapperModel
 
 from snakepit._running import workflow_step
 from snakepit._tools._durable import mark_final
-from snakepit.integrations._pydantic_ai import effects, messages, outcomes, runs, telemetry
-from snakepit.integrations._pydantic_ai.events import Handler
+from snakepit.integrations._providers import is_transient, planning_retries
+from snakepit.integrations._pydantic_ai import internals, runs
+from snakepit.integrations._pydantic_ai.run import Handler, Run
+from snakepit.integrations._result_parts import Parts
 
 Send = Callable[[], Awaitable[Any]]
 
@@ -40,10 +42,13 @@ class _Failure(NamedTuple):
 class Request:
     """One request of a run, with its attempts on any number of models."""
 
-    def __init__(self, ctx: ai.RunContext[Any], handler: Handler | None, *, has_error_hooks: bool) -> None:
+    def __init__(self, ctx: ai.RunContext[Any], run: Run, *, has_error_hooks: bool) -> None:
+        self._run, handler = run, run.options.event_stream_handler
         # The messages can't identify it, because they have fresh timestamps in each replay.
         self._position = [ctx.agent and ctx.agent.name, ctx.prompt, ctx.run_step]
-        self._listen = None if handler is None else functools.partial(_stream, handler, effects.isolated(ctx))
+        self._listen = (
+            None if handler is None else functools.partial(_stream, handler, internals.isolated(ctx))
+        )
         self._deferrals_left = _DEFERRALS_MAX if has_error_hooks else 0
         # The latest transient failure of each model, by its identity.
         self._failures: dict[int, _Failure] = {}
@@ -75,7 +80,7 @@ class Request:
             return await self._try_once(model, send)
         if not is_continuation and self._failures:
             return await self.wait_for_any()
-        return self._load(await self.step("model", functools.partial(_dump, _with_retries, send)))
+        return await self._respond(_with_retries, send)
 
     async def wait_for_any(self) -> Any:
         """Get a response from the first model that recovers. It no longer counts as failed."""
@@ -88,7 +93,7 @@ class Request:
             recent.clear()
             for index, failure in enumerate(() if errors else failures):
                 try:
-                    return [index, messages.dump([await failure.send()])]
+                    return [index, [self._run.dump_response(await failure.send())]]
                 except _MODEL_ERRORS as error:
                     errors.append(error)
                 if (step := workflow_step.get()) is not None:
@@ -99,45 +104,45 @@ class Request:
             errors.sort(key=lambda error: getattr(error, "retry_after", None) or 0)
             raise errors[0] if len(errors) == 1 else ai.FallbackExceptionGroup("All models failed", errors)
 
-        answered, stored = await self.step("model", functools.partial(_with_retries, ask_each))
+        answered, [stored] = await self.step("model", functools.partial(_with_retries, ask_each))
         for index, failure in enumerate(failures):
             if index == answered:
                 self._author = failure.model
             else:
                 self._failures[id(_unwrapped(failure.model))] = failure
-        response = self._load(stored)
+        response = self._run.load_response(stored, has_run=self._has_run)
         self._has_run = False
         return response
 
     async def step(self, name: str, send: Send) -> Any:
         """Run a step that a stop interrupts."""
         self._has_run = False
+        parts = Parts()
 
         async def request(agent: object, prompt: object, number: object) -> Any:  # noqa: ARG001
             self._has_run = True
-            with effects.threads(are_allowed=True):
-                return await send()
+            result = await send()
+            return await parts.fit(result, name) if name == "model" else result
 
-        try:
-            return await runs.call_step(request, name, *self._position, on_stop="interrupt")
-        finally:
-            telemetry.report_step(has_run=self._has_run)
+        stored = await runs.call_step(request, name, *self._position, on_stop="interrupt")
+        return await parts.resolve(stored) if name == "model" else stored
 
-    def _load(self, stored: Any) -> Any:
-        [response] = messages.load(stored)
-        if not self._has_run and isinstance(response, ai.ModelResponse):
-            telemetry.discount(response)
-        return response
+    async def _respond(self, policy: Callable[[Send], Awaitable[Any]], send: Send) -> ai.ModelResponse:
+        async def dump() -> Any:
+            return [self._run.dump_response(await policy(send))]
+
+        [stored] = await self.step("model", dump)
+        return self._run.load_response(stored, has_run=self._has_run)
 
     async def _try_once(self, model: models.Model, send: Send) -> Any:
         self._failures.pop(id(_unwrapped(model)), None)
         try:
-            return self._load(await self.step("model", functools.partial(_dump, _without_retries, send)))
+            return await self._respond(_without_retries, send)
         except Exception as error:
-            is_transient = vars(error).pop(_IS_TRANSIENT, None)
-            if is_transient is None:
+            may_pass = vars(error).pop(_IS_TRANSIENT, None)
+            if may_pass is None:
                 self._failures.clear()
-            elif is_transient:
+            elif may_pass:
                 del vars(error)["retry"]
                 self._failures[id(_unwrapped(model))] = _Failure(model, send, error)
             raise
@@ -178,27 +183,20 @@ def _unwrapped(model: models.Model) -> models.Model:
     return _unwrapped(model.wrapped) if isinstance(model, WrapperModel) else model
 
 
-async def _dump(policy: Callable[[Send], Awaitable[Any]], send: Send) -> Any:
-    return messages.dump([await policy(send)])
-
-
 async def _without_retries(send: Send) -> Any:
     try:
         return await send()
     except Exception as error:
         is_from_model = isinstance(error, _MODEL_ERRORS)
-        vars(error)[_IS_TRANSIENT] = is_from_model and outcomes.is_transient(error)
+        vars(error)[_IS_TRANSIENT] = is_from_model and is_transient(error)
         if is_from_model:
             mark_final(error)
         raise
 
 
 async def _with_retries(send: Send) -> Any:
-    try:
+    with planning_retries():
         return await send()
-    except Exception as error:
-        outcomes.plan_retry(error)
-        raise
 
 
 async def _stream(handler: Handler, ctx: ai.RunContext[Any], model: Any, arguments: tuple[Any, ...]) -> Any:

@@ -1,4 +1,4 @@
-"""Makes the results of an agent's steps storable, whatever their classes and sizes."""
+"""Makes the results of an agent's steps storable, whatever their classes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from typing import Any, Final
 from pydantic_ai import ToolReturn
 from pydantic_core import PydanticSerializationError, to_json, to_jsonable_python
 
-from snakepit._proto.session_v1_pb2 import StepResult
 from snakepit._running import has_safe_defaults
 from snakepit._tools import _exact
 from snakepit._tools._records import is_same
@@ -17,11 +16,8 @@ from snakepit._values import _encoding
 from snakepit._values._known_secrets import is_secret, nested
 from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid
-from snakepit.integrations import _large_values
 from snakepit.integrations._parts import ROOM_BYTES
 from snakepit.integrations._pydantic_ai import former_results
-from snakepit.worker._jobs._step_results import StepResults
-from snakepit.worker._jobs._steps import step
 
 UNSTORABLE: Final = object()
 STORING_ERRORS: Final = (MisfitError, Invalid, RecursionError, TypeError, ValueError)
@@ -75,47 +71,3 @@ def _copy(value: Any, *, is_strict: bool) -> tuple[Any, bytes]:
     form, description = _exact.take(value, is_strict=is_strict)
     text = _encoding.encode_json(form, hook=_encoding.mark_array)
     return _exact.restore(_encoding.decode_json(text), description), text
-
-
-async def fit(result: list[Any], name: str) -> list[Any] | dict[str, Any]:
-    """Store a large result in steps of its own, and return a reference. Not every job has a session."""
-    is_typed = has_safe_defaults()
-    try:
-        data = (
-            _results(name).encode(result)[0].SerializeToString()
-            if is_typed
-            else former_results.encode(result)
-        )
-    except (Invalid, RecursionError):
-        # The step reports this with its name.
-        return result
-    if len(data) <= ROOM_BYTES:
-        return result
-    digest, parts = _large_values.split(data, f"the result of the step {name}")
-    for number, part in enumerate(parts):
-        await _part(digest, number, part)
-    # Only the parts of a snapshot don't name their step.
-    return {"digest": digest, "parts": len(parts)} | ({"step": name} if is_typed else {})
-
-
-async def resolve(stored: list[Any] | dict[str, Any]) -> Any:
-    """Undo `fit`."""
-    if isinstance(stored, list):
-        return stored
-    data = b"".join([await _part(stored["digest"], number) for number in range(stored["parts"])])
-    if "step" in stored:
-        return _results(stored["step"]).read(StepResult.FromString(data))
-    return former_results.decode(data)
-
-
-def _results(name: str) -> StepResults:
-    return StepResults(lambda: None, name, converts=False)
-
-
-async def _part(digest: str, number: int, data: bytes = b"") -> bytes:
-    """Store a part, or read the one that is stored."""
-
-    async def part(_digest: str, _number: int) -> bytes:
-        return data
-
-    return await step(part, name="part", each_call=False)(digest, number)

@@ -1,4 +1,4 @@
-"""Follows the beginning of every agent run: to let a workflow's stop end it, and to warn of sub-agents.
+"""Follows the beginning of every agent run: to let a workflow's stop end it, and to give sub-agents steps.
 
 pydantic-ai has no hook for the runs of other agents, nor one in the task of a run's caller. So this wraps
 `Agent.iter`, where every run begins.
@@ -9,16 +9,17 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable
-from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
 import pydantic_ai as ai
+from pydantic_ai import durable_exec
 
 from snakepit._running import current, workflow_body, workflow_step
-from snakepit.integrations._pydantic_ai.effects import has_concurrency_limit
-from snakepit.integrations._pydantic_ai.fidelity import warn_early
+from snakepit.integrations._pydantic_ai import internals
+from snakepit.integrations._pydantic_ai.run import running_call
 from snakepit.worker._jobs._hazards import warn_of_loss
 from snakepit.worker._jobs._steps import Step
+from snakepit.worker._workflows._model import OWN_BRANCH
 from snakepit.worker._workflows._stop_scopes import current_scope
 
 if TYPE_CHECKING:
@@ -26,36 +27,32 @@ if TYPE_CHECKING:
     from snakepit.worker._workflows._body import Body
     from snakepit.worker._workflows._model import StepCall
 
-# The key in a tool's metadata that makes it run in the workflow's function.
-DELEGATES: Final = "snakepit_delegates"
-
-# The name of the step whose tool or output code is running.
-calling_step: Final = ContextVar("snakepit_agent_step", default="")
+# The option of a step that an earlier release hasn't begun.
+_FOLLOWS_SUB_AGENTS: Final = "follows sub-agents"
 
 
-def watch(has_steps: Callable[[Any, Any], bool]) -> None:
-    """Follow all runs from now on. `has_steps` gets the agent, and the extra capabilities of its run."""
+def watch(with_steps: Callable[[Any, Any], list[Any]]) -> None:
+    """Follow all runs from now on. `with_steps` completes the capabilities of an agent's run."""
     start: Any = ai.Agent.iter
 
     @functools.wraps(start)
     def checked(agent: ai.Agent[Any, Any], /, *positional: Any, **named: Any) -> Any:
-        if (step := calling_step.get()) and workflow_step.get() is not None:
-            _warn_of_sub_agent(step)
-        elif step and not has_steps(agent, named.get("capabilities")):
-            problem = f"a sub-agent in the step {step} has no steps, so it starts over with new tool call ids"
-            warn_early(problem, hint="create it with capabilities=[SnakepitSteps()]")
+        workflow, call = workflow_body.get(), running_call.get()
+        is_nested = workflow is not None and current_scope.get() is not None
+        if is_nested or (call is not None and call.follows_sub_agents):
+            given = list(named.get("capabilities") or ())
+            completed = with_steps(agent, given)
+            # Journals without this branch have only the steps that such a sub-agent's tools have called.
+            if len(completed) > len(given) and (not workflow or workflow.changed(f"{OWN_BRANCH}sub-agents")):
+                named["capabilities"] = completed
         run = start(agent, *positional, **named)
-        if workflow_body.get() is None:
+        if workflow is None:
             return run
-        if current_scope.get() is not None and not has_steps(agent, named.get("capabilities")):
-            _warn(
-                "runs a sub-agent without steps, whose requests and tools run again in every replay; "
-                "hint: create it with capabilities=[SnakepitSteps()]"
-            )
-        if has_concurrency_limit(agent):
-            _warn(
+        if internals.has_concurrency_limit(agent):
+            warn_of_loss(
+                cast("Invocation", current.get()),
                 "runs an agent with max_concurrency, which blocks a job that has to wait for another one; "
-                "hint: use ConcurrencyLimitedModel, or @workflow(running_max=…)"
+                "hint: use ConcurrencyLimitedModel, or @workflow(running_max=…)",
             )
         return _stoppable(agent, run)
 
@@ -72,15 +69,34 @@ async def call_step(
 ) -> Any:
     """Run a step of the current run. After a stop, it doesn't begin, and may also be interrupted."""
     scope = current_scope.get()
-    guard = (
-        _run_in_full if scope is None else functools.partial(scope.guard, interrupts=on_stop == "interrupt")
-    )
-    return await body().call_step_async(_step(function, name), arguments, {}, guard)
+    has_run = False
+
+    @functools.wraps(function)
+    async def run(*positional: Any) -> Any:
+        nonlocal has_run
+        has_run = True
+        with internals.threads(are_allowed=True):
+            return await function(*positional)
+
+    def guard(step: StepCall) -> None:
+        if scope is None:
+            # A workflow that has only read a stop still gets it at its next wait, but not during a 429.
+            step.stop_ends_pause = False
+        else:
+            scope.guard(step, interrupts=on_stop == "interrupt")
+        if on_stop == "skip":
+            step.options = [*step.options, _FOLLOWS_SUB_AGENTS]
+
+    try:
+        return await body().call_step_async(_step(run, name), arguments, {}, guard)
+    finally:
+        # pydantic-ai drops the spans and metrics that cover only replayed steps.
+        durable_exec.record_durable_unit(executed=has_run)
 
 
-def _run_in_full(step: StepCall) -> None:
-    """A workflow that has only read a stop still gets it at its next wait, but not during a 429."""
-    step.stop_ends_pause = False
+def follows_sub_agents() -> bool:
+    """In the step of a tool or of output code: whether it began under today's rule for sub-agents."""
+    return _FOLLOWS_SUB_AGENTS in cast("Any", workflow_step.get()).step.options
 
 
 def is_ending() -> bool:
@@ -103,17 +119,3 @@ async def _stoppable(self: object, run: Any) -> AsyncIterator[Any]:  # noqa: ARG
     with body().stop_scope():
         async with run as entered:
             yield entered
-
-
-def _warn_of_sub_agent(step: str) -> None:
-    hint = f'move the tool\'s other I/O into steps, and mark it with metadata={{"{DELEGATES}": True}}'
-    if step == "output":
-        hint = "return the sub-agent's input as the output, and run it from the workflow"
-    _warn(
-        f"runs a sub-agent inside the step {step}, so a retry repeats all of its requests and tools, which "
-        f"share one idempotency key; hint: {hint}"
-    )
-
-
-def _warn(problem: str) -> None:
-    warn_of_loss(cast("Invocation", current.get()), problem)

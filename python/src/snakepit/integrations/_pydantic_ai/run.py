@@ -1,0 +1,175 @@
+"""What `SnakepitSteps` does for one run, in every kind of job."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Sequence
+from contextvars import ContextVar
+from typing import Any, Final, NoReturn, Protocol
+
+import pydantic_ai as ai
+from pydantic_ai.capabilities import AbstractCapability
+from pydantic_ai.exceptions import ToolFailed, ToolFailedError, ToolRetryError
+from pydantic_ai.models import Model
+from pydantic_ai.models.wrapper import WrapperModel
+
+from snakepit._running import workflow_body
+from snakepit.integrations._providers import IncompleteStream, plan_retry
+from snakepit.integrations._pydantic_ai import internals, messages
+from snakepit.integrations._run_inputs import RunInputs
+
+Handler = Callable[[ai.RunContext[Any], AsyncIterable[Any]], Awaitable[None]]
+
+# With these exceptions, user code answers the agent. So they are results, which a replay must repeat.
+SIGNALS: Final = (
+    ai.ModelRetry,
+    ToolFailed,
+    ToolRetryError,
+    ToolFailedError,
+    ai.ApprovalRequired,
+    ai.CallDeferred,
+)
+_ACCEPT: Final = "pass SnakepitSteps(require_stream_end=False)"
+
+
+class Options(Protocol):
+    """The fields of `SnakepitSteps`."""
+
+    event_stream_handler: Handler | None
+    ignore: Collection[str]
+    require_stream_end: bool
+
+
+class Call:
+    """A call of a tool or of output code, inside a step. Its outcome is stored as a name and a value."""
+
+    def __init__(self, name: str, deps: object, function: Callable[[], Awaitable[Any]]) -> None:
+        self.name, self.deps, self._function = name, deps, function
+        self.has_run = False
+        self.value: Any = None
+        self.signal: Exception | None = None
+        # In a workflow: what is stored beside the outcome.
+        self.extras: dict[str, Any] = {}
+        # False if it began under an earlier release, which has left its sub-agents alone.
+        self.follows_sub_agents = True
+        # Ends a workflow's step, even if its code catches the error.
+        self.refusal: Exception | None = None
+
+    async def run(self) -> tuple[str, Any]:
+        """Call the function."""
+        self.has_run = True
+        token = running_call.set(self)
+        try:
+            self.value = await self._function()
+        except SIGNALS as signal:
+            self.signal = signal
+            return _outcome_of(signal)
+        finally:
+            running_call.reset(token)
+            if self.refusal is not None:
+                raise self.refusal
+        return "returned", self.value
+
+
+running_call: Final[ContextVar[Call | None]] = ContextVar("snakepit_agent_call", default=None)
+
+
+class Run(AbstractCapability[Any]):
+    """Judges the answers and errors of models. Each subclass adds the steps of one engine."""
+
+    def __init__(self, options: Options) -> None:
+        self.options = options
+        self._inputs: RunInputs | None = None
+
+    def get_wrapper_model(self, model: Model) -> Model:
+        """Refuse half an answer."""
+        return _WholeAnswers(model) if self.options.require_stream_end else model
+
+    async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:  # noqa: ARG002
+        """Tell the job whether and when to try again. The errors of streams bypass `wrap_model_request`."""
+        if workflow_body.get() is None:
+            plan_retry(error)
+        raise error
+
+    def begin_request(self, ctx: ai.RunContext[Any]) -> None:
+        """Note the run's inputs before its first request."""
+        if self._inputs is not None:
+            return
+        # The outer run has compared them, and its parallel tools may be changing them.
+        is_shared = (call := running_call.get()) is not None and call.deps is ctx.deps
+        self._inputs = RunInputs(
+            history=_content(ctx.messages),
+            deps=None if is_shared else ctx.deps,
+            ignore=self.options.ignore,
+            option="SnakepitSteps(ignore=[{}])",
+        )
+
+    def dump_response(self, response: ai.ModelResponse) -> dict[str, Any]:
+        """What a model's step stores."""
+        return {**messages.dump([response])[0], "inputs": self._inputs and self._inputs.stored}
+
+    def load_response(self, stored: Any, *, has_run: bool) -> ai.ModelResponse:
+        """Undo `dump_response`. Blocks the job if the response answers another run."""
+        [response] = messages.load([stored])
+        assert isinstance(response, ai.ModelResponse) and self._inputs is not None  # noqa: S101, PT018
+        if not has_run:
+            self._inputs.check(stored.get("inputs"))
+            internals.discount(response.usage)
+        return response
+
+
+def has_output_code(ctx: ai.RunContext[Any], output_context: Any) -> bool:
+    """Whether an output goes through a function or validators, which then run as a step."""
+    return bool(output_context.has_function) or internals.has_output_validators(ctx.agent)
+
+
+def deliver(outcome: str, value: Any) -> Any:
+    """Return a stored value, or raise a stored signal."""
+    match outcome:
+        case "retry":
+            raise ai.ModelRetry(value)
+        case "failed":
+            raise ToolFailed(value)
+        case "needs approval":
+            raise ai.ApprovalRequired(value)
+        case "deferred":
+            raise ai.CallDeferred(**value)
+    return value
+
+
+def _outcome_of(signal: Exception) -> tuple[str, Any]:
+    if isinstance(signal, ai.ApprovalRequired):
+        return "needs approval", signal.metadata
+    if isinstance(signal, ai.CallDeferred):
+        return "deferred", {key: value for key, value in vars(signal).items() if key in ("metadata", "kind")}
+    text = str(signal if hasattr(signal, "message") else signal.__cause__)
+    return "retry" if isinstance(signal, ai.ModelRetry | ToolRetryError) else "failed", text
+
+
+def _content(history: Sequence[ai.ModelMessage]) -> list[Any]:
+    """What the participants have said. An agent's own prompts may change while jobs are open."""
+    return [
+        [part.part_kind, *(getattr(part, name, None) for name in ("tool_name", "args", "content"))]
+        for message in history
+        for part in message.parts
+        if part.part_kind in ("user-prompt", "text", "tool-call", "tool-return")
+        or (part.part_kind == "system-prompt" and message.run_id is None)
+    ]
+
+
+class _WholeAnswers(WrapperModel):
+    """Fails a response without its end as a broken connection would."""
+
+    async def request(self, *positional: Any, **named: Any) -> ai.ModelResponse:
+        # Some clients stream long responses by themselves.
+        response = await self.wrapped.request(*positional, **named)
+        if response.state == "incomplete":
+            raise IncompleteStream(_ACCEPT)
+        return response
+
+    @contextlib.asynccontextmanager
+    async def request_stream(self, *positional: Any, **named: Any) -> AsyncIterator[Any]:
+        async with self.wrapped.request_stream(*positional, **named) as stream:
+            yield stream
+        if internals.is_cut(stream):
+            raise IncompleteStream(_ACCEPT)

@@ -2,6 +2,8 @@
 
 import copy
 import dataclasses
+import datetime
+import enum
 import inspect
 import json
 from collections import deque
@@ -14,7 +16,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from snakepit import sleep, step
-from snakepit._values._copying import copy_data
+from snakepit._running import current
+from snakepit._values._copying import Copier
 from snakepit.errors import Invalid
 from snakepit.worker._jobs._step_results import StepResults
 from snakepit.worker._jobs._step_values import StepValues
@@ -42,10 +45,9 @@ class Settings(pydantic.BaseModel, extra="allow"):
     )
 
 
-def arguments(value, other=1):
-    return Arguments(
-        StepValues(lambda value, other: [value, other], "send", converts=True), (value, other), {}
-    )
+def arguments(value, other=1, *, detaches=True):
+    values = StepValues(lambda value, other: [value, other], "send", converts=True)
+    return Arguments(values, (value, other), {}, detaches=detaches)
 
 
 @pytest.mark.parametrize(
@@ -245,4 +247,54 @@ def objects_in(value, numbers):
 
 @given(containers(st.recursive(st.integers() | st.builds(Box), containers)))
 def test_a_copy_is_the_one_that_deepcopy_makes(value):
-    assert objects_in([value, copy_data(value)], {}) == objects_in([value, copy.deepcopy(value)], {})
+    assert objects_in([value, Copier().copy(value)], {}) == objects_in([value, copy.deepcopy(value)], {})
+
+
+class Colour(enum.Enum):
+    RED = "red"
+
+
+class Plain(pydantic.BaseModel):
+    content: Any
+
+
+class Tagged(pydantic.BaseModel):
+    content: Any
+    tags: list[str] = pydantic.Field(default_factory=list)
+
+
+LEAVES = st.sampled_from(
+    [None, 1, "a", Colour.RED, datetime.date(2027, 1, 1), pydantic.SecretStr(SECRET), Login(SECRET), Box()]
+)
+
+
+def records(values):
+    makers = [lambda it: [it], lambda it: (it,), Node, Slotted, pydantic.RootModel]
+    makers += [
+        lambda it, kind=kind: kind(content=it) for kind in (dict, Plain, Tagged, Box, Private, Settings)
+    ]
+    return st.builds(lambda make, it: make(it), st.sampled_from(makers), values)
+
+
+@given(st.recursive(LEAVES, records))
+def test_the_searches_that_a_copy_saves_would_find_nothing(value):
+    def record(*, detaches):
+        call = mock.Mock(secrets=set(), job=None)
+        token = current.set(call)
+        try:
+            given = arguments(value, detaches=detaches)
+            return given.text, given.preview(), given.digests(), given.copy().have_changed(), call.secrets
+        except Invalid as error:
+            return str(error)
+        finally:
+            current.reset(token)
+
+    assert record(detaches=True) == record(detaches=False)
+
+
+@pytest.mark.parametrize("kind", [Plain, Tagged, Private, Node, Slotted])
+def test_a_change_inside_a_copied_record_is_noticed(kind):
+    original = arguments([kind(content=[1])])
+    given = original.copy()
+    given.positional[0][0].content.append(2)
+    assert (given.have_changed(), original.have_changed()) == (True, False)

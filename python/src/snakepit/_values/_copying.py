@@ -8,9 +8,14 @@ import copyreg
 import dataclasses
 import functools
 from collections import deque
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
 from typing import Any, Final
+from uuid import UUID
 
 SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
+_IMMUTABLE: Final = SCALARS | {date, datetime, time, timedelta, Decimal, UUID}
 # With any of these, a class has a say in how it is copied.
 _COPY_HOOKS: Final = (
     *("__deepcopy__", "__reduce_ex__", "__reduce__", "__getstate__", "__setstate__", "__slots__"),
@@ -19,44 +24,64 @@ _COPY_HOOKS: Final = (
 _put: Final = object.__setattr__
 
 
-def copy_data(value: Any) -> Any:
-    """A copy of a container or a record. Sessions, clients and whatever can't be copied stay shared."""
-    if type(value) not in SCALARS and (
-        isinstance(value, list | dict | set | tuple | deque | bytearray)
-        or dataclasses.is_dataclass(value)
-        or hasattr(value, "model_dump")
-    ):
-        with contextlib.suppress(Exception):
-            return _deep_copy(value, {}, False)
-    return value
+class Copier:
+    """Like `copy.deepcopy`, but several times faster. It notes what it finds, which saves other searches."""
 
+    def __init__(self) -> None:
+        # The pydantic models and data classes that it has copied field by field.
+        self.records: set[type] = set()
+        # Whether it has found nothing else but lists, dicts and immutable values. The copies then share
+        # nothing that can change, and contain no secrets.
+        self.has_seen_all = True
+        self._copies: dict[int, Any] = {}
 
-def _deep_copy(value: Any, copies: dict[int, Any], copies_keys: bool) -> Any:
-    """Like `copy.deepcopy`, but several times faster. Outside of other objects, a dict keeps its keys."""
-    kind: Any = type(value)
-    if id(value) in copies:
-        return copies[id(value)]
-    if kind is list or (kind is dict and (not copies_keys or SCALARS.issuperset(map(type, value)))):
-        copied = copies[id(value)] = value.copy()
-        for key, item in enumerate(value) if kind is list else value.items():
-            if type(item) not in SCALARS:
-                copied[key] = _deep_copy(item, copies, copies_keys)
+    def copy(self, value: Any) -> Any:
+        """A copy of a container or a record. Sessions, clients and whatever can't be copied stay shared."""
+        if type(value) in _IMMUTABLE:
+            return value
+        if (
+            isinstance(value, list | dict | set | tuple | deque | bytearray)
+            or dataclasses.is_dataclass(value)
+            or hasattr(value, "model_dump")
+        ):
+            self._copies = {}
+            with contextlib.suppress(Exception):
+                return self._copy(value, False)
+        self.has_seen_all = False
+        return value
+
+    def _copy(self, value: Any, copies_keys: bool) -> Any:
+        """Outside of other objects, a dict keeps its keys."""
+        kind: Any = type(value)
+        copies = self._copies
+        if id(value) in copies:
+            return copies[id(value)]
+        if kind is list:
+            copied = copies[id(value)] = value.copy()
+            if not _IMMUTABLE.issuperset(map(type, value)):
+                copied[:] = [it if type(it) in _IMMUTABLE else self._copy(it, copies_keys) for it in value]
+            return copied
+        if kind is dict and (has_plain_keys := _IMMUTABLE.issuperset(map(type, value))) | (not copies_keys):
+            self.has_seen_all &= has_plain_keys
+            copied = members = copies[id(value)] = value.copy()
+        else:
+            layout = _layout(kind)
+            is_model = layout == "model" and not (value.__pydantic_extra__ or value.__pydantic_private__)
+            if not is_model and layout != "data":
+                self.has_seen_all &= layout == "enum"
+                return copy.deepcopy(value, copies)
+            self.records.add(kind)
+            copies_keys = True
+            copied = copies[id(value)] = kind.__new__(kind)
+            _put(copied, "__dict__", members := value.__dict__.copy())
+            if is_model:
+                _put(copied, "__pydantic_fields_set__", value.__pydantic_fields_set__.copy())
+                _put(copied, "__pydantic_extra__", None if value.__pydantic_extra__ is None else {})
+                _put(copied, "__pydantic_private__", None if value.__pydantic_private__ is None else {})
+        for key, item in members.items():
+            if type(item) not in _IMMUTABLE:
+                members[key] = self._copy(item, copies_keys)
         return copied
-    layout = _layout(kind)
-    is_model = layout == "model" and value.__pydantic_extra__ is None and value.__pydantic_private__ is None
-    if not is_model and layout != "data":
-        return copy.deepcopy(value, copies)
-    copied = copies[id(value)] = kind.__new__(kind)
-    attributes = value.__dict__.copy()
-    for name, item in attributes.items():
-        if type(item) not in SCALARS:
-            attributes[name] = _deep_copy(item, copies, True)
-    _put(copied, "__dict__", attributes)
-    if is_model:
-        _put(copied, "__pydantic_fields_set__", value.__pydantic_fields_set__.copy())
-        _put(copied, "__pydantic_extra__", None)
-        _put(copied, "__pydantic_private__", None)
-    return copied
 
 
 @functools.lru_cache(maxsize=1024)
@@ -64,6 +89,8 @@ def _layout(kind: Any) -> str:
     """Is "model" or "data" for the pydantic and data classes that are copied in the default way."""
     if getattr(getattr(kind, "__deepcopy__", None), "__module__", None) == "pydantic.main":
         return "model"
+    if issubclass(kind, Enum):
+        return "enum" if SCALARS.issuperset(type(member.value) for member in kind) else ""
     has_hook = any(vars(base).get(name) for base in kind.__mro__[:-1] for name in _COPY_HOOKS)
     is_usual = not has_hook and kind not in copyreg.dispatch_table and "__dict__" in dir(kind)
     return "data" if is_usual and dataclasses.is_dataclass(kind) else ""

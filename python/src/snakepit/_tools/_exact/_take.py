@@ -52,12 +52,13 @@ class _Taker:
             return self._dict(value, depth - 1)
         if (record := record_class(kind)) is not None and (named := self._name(kind)):
             return self._record_or_dump(record, value, named, depth)
-        if _table_types.name_of(value):
+        known = kind_of(kind)
+        if known is None and _table_types.name_of(value):
             form, table = _table_types.take_table(value)
             return form, {"table": table}
         if kind.__name__ == "ndarray" and _arrays.is_raw(value):
             return value, RAW_ARRAY
-        if (known := kind_of(kind)) and can_restore(known, value) and (named := self._name(kind)):
+        if known and can_restore(known, value) and (named := self._name(kind)):
             state, detail = known.split(value)
             if detail is not None:
                 named = named | {"detail": list(self.take(detail, _encoding.DEPTH_MAX))}
@@ -150,10 +151,9 @@ class _Taker:
 
     def _record(self, record: RecordClass, value: Any, named: Description, depth: int) -> Taken:
         visible, hidden = record.split(value, in_model=True)
-        objects = [name for name, item in visible.items() if type(item) not in _SCALARS]
-        if defaults := objects and [
-            name for name in objects if _is_default_secret(record, name, visible[name])
-        ]:
+        defaults: Collection[str] = ()
+        if any(map(_hidden.is_pydantic_secret, set(map(type, visible.values())) - _SCALARS)):
+            defaults = [name for name, item in visible.items() if _is_default_secret(record, name, item)]
             visible = {name: item for name, item in visible.items() if name not in defaults}
         if record.is_model and len(visible) + len(defaults) < len(record.fields):
             visible = visible | _managed_fields(record, value, visible)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -12,7 +14,7 @@ from snakepit._tools._conversion import Reader
 from snakepit._tools._durable import mark_final
 from snakepit._tools._readers import strict_reader
 from snakepit._tools._types import Signature, Type
-from snakepit._values import _snapshots
+from snakepit._values import _models, _snapshots
 from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid
 from snakepit.worker._jobs._step_constraints import find_violation
@@ -52,11 +54,32 @@ class ReturnType:
 
     def check_constraints(self, value: Any) -> None:
         """Raise Invalid if pydantic rejects a result of this type, such as a model that was changed later."""
+        if self._is_accepted(value):
+            return
         with self.final_errors, _table_readers.as_before():
             violation = find_violation(self.parsed, value)
             # Other errors say only that the JSON isn't enough to create the value, which nothing needs here.
             if violation is not None and hasattr(violation.__cause__, "errors"):
                 raise violation
+
+    def _is_accepted(self, value: Any) -> bool:
+        """Whether pydantic accepts its own dump of a value. That is much faster than finding a violation."""
+        with contextlib.suppress(Exception):
+            if (adapter := self._adapter) is not None:
+                adapter.validate_python(
+                    adapter.dump_python(value, by_alias=True, warnings=False), strict=False
+                )
+                return True
+        return False
+
+    @functools.cached_property
+    def _adapter(self) -> Any:
+        """None if a dump can share objects with the value, which a validator could then change."""
+        with contextlib.suppress(Exception):
+            adapter = sys.modules["pydantic"].TypeAdapter(self.parsed.hint)
+            if not {"code", "binary"} <= _models.traits(adapter):
+                return adapter
+        return None
 
     def check_misfit(self, value: Any) -> None:
         """Raise Invalid or warn, because a result can't be converted to this type."""

@@ -60,8 +60,8 @@ class StepResults:
         hint = self._returns.parsed.hint
         return {kind: url for kind, url in _encoding.SCALAR_URLS.items() if hint in (kind, Any)}
 
-    def encode(self, value: Any, *, delivers: bool = True) -> tuple[StepResult, Any]:
-        """What to store, and what the caller gets. Without `delivers`, the caller uses `read` instead."""
+    def encode(self, value: Any) -> tuple[StepResult, Any]:
+        """What to store, and what the caller gets."""
         if (url := self._scalar_urls.get(type(value))) and (text := _encoding.scalar_json(value)):
             return StepResult(value=WireAny(type_url=url, value=text.encode())), value
         if not has_safe_defaults():
@@ -72,7 +72,7 @@ class StepResults:
                 encoded, payload = _tool_values.encode(value)
                 stored = StepResult(value=encoded, binary_value=payload or b"")
                 # The function may go on changing its own list, map or array.
-                return stored, _decode(stored) if delivers and type(value) not in SCALARS else value
+                return stored, value if type(value) in SCALARS else _decode(stored)
             part, delivered = self._take(value)
             if fits and self._returns.is_readable:
                 # As in `read`, the annotation can create a class that the description can't.

@@ -327,11 +327,13 @@ class Body:
 
     def _unwrap(self, plan: Plan, outcome: Outcome) -> Any:
         """The first run also gets what was stored, so a replay can't differ from it."""
+        recorded = outcome.value or Recorded()
+        if recorded.restored:
+            return recorded.restored.pop()
         if outcome.status == "cancelled":
             raise asyncio.CancelledError
         if outcome.status == "timeout":
             return plan.on_timeout()
-        recorded = outcome.value or Recorded()
         if recorded.children:
             self._children.update(recorded.children)
         if recorded.is_erased:

@@ -94,6 +94,8 @@ class Recorded:
     children: Mapping[str, int] = field(default_factory=dict)
     # Whether it came from a sealed session whose subject has been erased since. `data` then has no values.
     is_erased: bool = False
+    # What a step has read back from `result` to check it. The first reader takes it out instead of reading.
+    restored: list[Any] | None = None
 
     def decode(self) -> Any:
         """The value in `result`."""
@@ -152,16 +154,21 @@ class Condition(NamedTuple):
     skips_consumed: bool = False
 
 
-@dataclass(slots=True)
-class StepCode:
-    """A step's function, and how to store what that returns. `is_threaded` gives it a thread of its own."""
+class StepCode(Protocol):
+    """What a step runs, and how its result is stored. `is_threaded` gives it a thread of its own."""
 
-    function: Callable[[], Any]
-    record: Callable[[Any], Recorded]
     is_async: bool
-    is_threaded: bool = False
-    timeout_s: float | None = None
-    context: contextvars.Context = field(default_factory=contextvars.copy_context)
+    is_threaded: bool
+    timeout_s: float | None
+    context: contextvars.Context
+
+    def function(self) -> Any:
+        """Run one try."""
+        ...
+
+    def record(self, value: Any, /) -> Recorded:
+        """The stored form of what a try has returned."""
+        ...
 
 
 class Inputs(Protocol):

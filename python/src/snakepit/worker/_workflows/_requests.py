@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
+import dataclasses
 import hashlib
 import inspect
 import json
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as WireAny
@@ -41,7 +43,6 @@ from snakepit.worker._workflows._model import (
     Recorded,
     Request,
     StepCall,
-    StepCode,
     Verdict,
 )
 from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX, Plan, canonical
@@ -75,6 +76,18 @@ _ALL_SESSIONS: Final = ("x-snakepit-sessions", "all")
 _JOB_RETENTION_MS: Final = 7 * 86_400_000
 _POLL_DELAY_S_MIN: Final = 0.1
 _POLL_DELAY_S_MAX: Final = 600.0
+
+
+@dataclass(slots=True)
+class _RequestCode:
+    """The `StepCode` of a request that is a step."""
+
+    function: Callable[[], Any]
+    record: Callable[[Any], Recorded]
+    is_async: bool
+    is_threaded: bool = False
+    timeout_s: float | None = None
+    context: contextvars.Context = dataclasses.field(default_factory=contextvars.copy_context)
 
 
 class Requests:
@@ -256,7 +269,7 @@ class Requests:
             if request is not None and self._losses.exist:
                 self._losses.check(_describe_commit(request), "session.transact")
             changes = None if request is None else Changes(request, attempts)
-            return Outcome("ok", Recorded(values.results.encode(value, delivers=False)[0]), changes=changes)
+            return Outcome("ok", Recorded(values.results.encode(value)[0]), changes=changes)
 
         arguments = Arguments(values, (None, *positional), named)
         operation = self.session_operation("transact", {name: list(arguments.forms.values())}, run)
@@ -293,7 +306,7 @@ class Requests:
             with guard(), around():
                 return await transport.unary(method, request, timeout_s=timeout_s)
 
-        code = StepCode(send_async if is_async else send, record or _record_response, is_async)
+        code = _RequestCode(send_async if is_async else send, record or _record_response, is_async)
         operation = StepCall(kind, name, canonical(arguments), jobs=self._named_jobs(request), code=code)
         return Plan(operation, lambda recorded: method.response.FromString(recorded.data))
 

@@ -2,78 +2,92 @@
 
 from __future__ import annotations
 
+import contextvars
 import inspect
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any
 
-from snakepit._running import warn_once
+from snakepit._running import has_safe_defaults, warn_once
 from snakepit._tools import _django
 from snakepit._values._copying import SCALARS
 from snakepit.worker._jobs._steps import Step
 from snakepit.worker._workflows._arguments import Arguments
-from snakepit.worker._workflows._model import Abort, Recorded, StepCall, StepCode, Unstorable, Verdict
+from snakepit.worker._workflows._model import Abort, Recorded, StepCall, Unstorable, Verdict
 
 
 def step_call(
     step: Step, positional: tuple[Any, ...], named: dict[str, Any], *, is_threaded: bool
 ) -> StepCall:
     """The operation, without its retry options."""
-    name = step.short_name
-    arguments = Arguments(step.values, positional, named, step.ignored)
     # Other tasks can change the originals before or while the step runs.
-    arguments.detach()
-    given = arguments
-    # The workflow's thread waits for such a step, so it can lend its connections.
-    is_threaded_for_timeout = step.timeout_s is not None and not step.is_async and not is_threaded
-    connections = _django.connections_of_test_case() if is_threaded_for_timeout else []
-
-    def run() -> Any:
-        nonlocal given
-        if arguments.have_changed():
-            problem = f"an argument of step {name} has changed since its call; hint: pass it a copy"
-            raise Abort(Verdict("blocked", problem))
-        given = arguments.copy()
-        if connections:
-            with _django.borrow(connections):
-                return step.function(*given.positional, **given.named)
-        return step.function(*given.positional, **given.named)
-
-    def record(value: object) -> Recorded:
-        if given.have_changed():
-            if arguments.have_changed():
-                raise Unstorable(
-                    "it has changed an argument that can't be copied; hint: return the new value"
-                )
-            warn_once(
-                f"the step {name} changes its copy of an argument, which the workflow won't see; "
-                "hint: return the new value"
-            )
-        return _store(step, value)
-
-    is_threaded = not step.is_async and (is_threaded or step.timeout_s is not None)
-    code = StepCode(run, record, step.is_async, is_threaded, step.timeout_s)
+    arguments = Arguments(step.values, positional, named, step.ignored, detaches=True)
+    code = _Function(step, arguments, is_threaded)
     return StepCall(
         "step",
-        name,
+        step.short_name,
         arguments.text,
         arguments,
-        lambda: arguments.preview().text,
+        arguments.preview_text,
         passed=(positional, named),
         code=code,
     )
 
 
-def _store(step: Step, value: object) -> Recorded:
-    if type(value) not in SCALARS and (
-        isinstance(value, Iterator | AsyncIterator) or inspect.isawaitable(value)
-    ):
-        raise Unstorable(f"it returned a {type(value).__name__}; hint: read or await that inside the step")
-    try:
-        return Recorded(step.values.results.encode(value, delivers=False)[0])
-    except Exception:
+class _Function:
+    """The `StepCode` of a program's step. Each try gets its own copy of the arguments."""
+
+    is_threaded = False
+    _connections: Sequence[Any] = ()
+
+    def __init__(self, step: Step, arguments: Arguments, is_threaded: bool) -> None:
+        self._step = step
+        self._arguments = self._given = arguments
+        self.is_async = step.is_async
+        self.timeout_s = step.timeout_s
+        self.context = contextvars.copy_context()
+        if not step.is_async and (is_threaded or step.timeout_s is not None):
+            self.is_threaded = True
+            if not is_threaded:
+                # The workflow's thread waits for such a step, so it can lend its connections.
+                self._connections = _django.connections_of_test_case()
+
+    def function(self) -> Any:
+        given = self._arguments
+        if given.may_change:
+            if given.have_changed():
+                problem = f"an argument of step {self._step.short_name} has changed since its call"
+                raise Abort(Verdict("blocked", f"{problem}; hint: pass it a copy"))
+            given = self._given = given.copy()
+        if self._connections:
+            with _django.borrow(self._connections):
+                return self._step.function(*given.positional, **given.named)
+        return self._step.function(*given.positional, **given.named)
+
+    def record(self, value: object) -> Recorded:
+        if self._given.may_change and self._given.have_changed():
+            self._report_change()
+        if type(value) not in SCALARS and (
+            isinstance(value, Iterator | AsyncIterator) or inspect.isawaitable(value)
+        ):
+            hint = "read or await that inside the step"
+            raise Unstorable(f"it returned a {type(value).__name__}; hint: {hint}")
+        results = self._step.values.results
         try:
-            step.values.results.encode_item(value)
-        except Exception as error:
-            raise Unstorable(str(error)) from error
-        # It violates the return annotation, which is the program's own check.
-        raise
+            stored, restored = results.encode(value)
+        except Exception:
+            try:
+                results.encode_item(value)
+            except Exception as error:
+                raise Unstorable(str(error)) from error
+            # It violates the return annotation, which is the program's own check.
+            raise
+        # The format of earlier jobs can deliver other objects than it reads back.
+        return Recorded(stored, restored=[restored] if has_safe_defaults() else None)
+
+    def _report_change(self) -> None:
+        if self._arguments.have_changed():
+            raise Unstorable("it has changed an argument that can't be copied; hint: return the new value")
+        warn_once(
+            f"the step {self._step.short_name} changes its copy of an argument, which the workflow won't "
+            "see; hint: return the new value"
+        )

@@ -151,3 +151,13 @@ async def make_cycle() -> Any:
 @workflow
 async def cyclic(place: str) -> None:
     await (make_cycle() if place == "result" else echo(_cycle()))
+
+
+@step
+def fill(size: int) -> str:
+    return "x" * size
+
+
+@workflow
+def large_result(size: int) -> int:
+    return len(fill(size))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from pathlib import Path
 
@@ -191,3 +192,14 @@ def test_a_step_runs_few_bytecodes(journal: FakeJournal, tool: str, bytecodes_ma
     """The limits are for Python 3.11, which needs the most."""
     worker = journal.start("tests.worker.counting_tools", SNAKEPIT_WORKER_SLOTS="4")
     assert bytecodes_max / 2 < worker.value(attempt(worker, tool)) <= bytecodes_max
+
+
+def test_an_append_that_exceeds_a_message_blocks_its_job_and_is_not_sent() -> None:
+    with contextlib.closing(FakeNode(message_bytes_max=64 << 10)) as node:
+        journal = FakeJournal(node)
+        worker = journal.start(ADAPTER)
+        error = worker.error(attempt(worker, "large_result", size=100_000))
+        assert error.suspension.state == "blocked"
+        assert "the limit of a message is 65536" in error.message
+        assert [it.phase for it in journal.entries()] == ["start"]
+        assert worker.value(attempt(worker, "large_result", size=10)) == 10

@@ -1,6 +1,7 @@
 //! Starts nodes and waits until they are ready.
 
 use std::fs::OpenOptions;
+use std::io::Write as _;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -62,9 +63,10 @@ pub fn start(layout: &Layout, node: &NodeRecord, notes: Notes) -> Result<Started
         .arg("node")
         .arg("--config")
         .arg(layout.settings(node.id))
+        .arg("--await-record")
         .args(threads_flag(layout))
         .envs(web_address(layout, node, notes).map(|address| (WEB_VARIABLE, address)))
-        .stdin(Stdio::null())
+        .stdin(Stdio::piped())
         .stdout(log)
         .stderr(errors)
         .process_group(0)
@@ -83,6 +85,11 @@ pub fn start(layout: &Layout, node: &NodeRecord, notes: Notes) -> Result<Started
         }
     });
     recorded.inspect_err(|_| started.kill())?;
+    // Without this byte the node exits, so an interrupted command leaves no node that `cluster down` can't find.
+    if let Some(mut input) = started.child.stdin.take() {
+        // The callers report a node that has ended.
+        let _ = input.write_all(b"\n");
+    }
     Ok(started)
 }
 

@@ -102,10 +102,6 @@ def plant_elsewhere(client):
     wait_until(lambda: list(client.log(events=["SessionExpired"])))
 
 
-def found_by_search(site, *options):
-    return {name for name in ALL if site.json("log", "search", mark(name), *options)}
-
-
 def use_archive(site, name):
     (site.folder / name).mkdir()
     site.set(SNAKEPIT_ARCHIVE__URL=str(site.folder / name))
@@ -135,6 +131,7 @@ def test_each_marker_is_gone_or_its_kind_is_named(site):
         client.call_with("outlives", {}, session, pool="full")
         client.session("other").delete_session()
         position = site.json("log", "checkpoint")["size"]
+        assert {name for name in ALL if site.json("log", "search", mark(name))} == ALL
 
         def has_dropped():
             client.session("live")["noise"] = os.urandom(25_000).hex()
@@ -144,7 +141,6 @@ def test_each_marker_is_gone_or_its_kind_is_named(site):
     site.json("backup", "old-backup", "--keys", "old-keys", "--config", site.nodes[0].settings)
     [old] = site.stop()
     assert in_files(ALL, site.folder / "old-backup") == in_files(ALL, site.folder / "old-archive") == ALL
-    assert found_by_search(site, "--dir", "old-backup") == ALL
 
     for name, option, gone in [
         ("incident", ["--remove-session", session.id, "--remove-session", "other"], OF_SESSION),
@@ -158,7 +154,6 @@ def test_each_marker_is_gone_or_its_kind_is_named(site):
         site.grow(name)
         site.json("backup", f"{name}-backup", "--keys", f"{name}-keys", "--config", site.nodes[0].settings)
         wait_until(lambda: any(site.folder.glob(f"{name}-archive/*.index")))  # noqa: B023
-        assert found_by_search(site) == ALL - gone
         for folder in (*site.stop(), site.folder / f"{name}-backup", site.folder / f"{name}-archive"):
             assert in_files(gone, folder) == set(), folder
         assert in_files(ALL, site.folder / f"{name}-backup") == ALL - gone

@@ -6,7 +6,15 @@ import sys
 from snakepit import Session, Transaction, connect, durable, step, tool, workflow
 
 YEAR_S = 365 * 86400
-HIDING_PLACES = ("stdout", "stderr", "step-bytes", "step-object", "large-step-object", "result-bytes")
+HIDING_PLACES = (
+    "stdout",
+    "stderr",
+    "step-bytes",
+    "step-object",
+    "large-step-object",
+    "result-bytes",
+    "emitted",
+)
 
 
 @step(retries=0)
@@ -52,8 +60,11 @@ class Card:
 
 
 @step
-def produce(kind: str, backwards: str) -> object:
+def produce(session: Session, kind: str, backwards: str) -> object:
     secret = backwards[::-1]
+    if kind == "emitted":
+        for letter in secret:
+            session.emit("parts", letter)
     values = {
         "step-bytes": secret.encode(),
         "step-object": (Card(secret), {1, 2}),
@@ -63,8 +74,8 @@ def produce(kind: str, backwards: str) -> object:
 
 
 @workflow
-def hides(kind: str, backwards: str) -> bytes:
-    produce(kind, backwards)
+def hides(session: Session, kind: str, backwards: str) -> bytes:
+    produce(session, kind, backwards)
     if kind in ("stdout", "stderr"):
         print(backwards[::-1], file=getattr(sys, kind))
     return backwards[::-1].encode() if kind == "result-bytes" else b""

@@ -1,4 +1,4 @@
-"""A cluster as it is in production: with a user's token, a deployed project, an open job and a connected client."""
+"""A cluster with a token, a deployed project, an open job and a connected client."""
 
 from __future__ import annotations
 

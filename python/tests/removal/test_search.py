@@ -1,4 +1,4 @@
-"""`log search` finds a value in each encoding that hides it. markers/test_removal.py tries each kind of place."""
+"""`log search` finds a value in each encoding. markers/test_removal.py tries each kind of place."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
 //! `snakepit node`: run one node.
 
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -36,10 +37,18 @@ pub(crate) struct Args {
     /// Print every setting and where it comes from, then exit; the output may contain pool secrets
     #[arg(long)]
     print_config: bool,
+    /// Start only after a byte on standard input, with which `cluster up` confirms that it has recorded this process
+    #[arg(long, hide = true)]
+    await_record: bool,
 }
 
 /// Run a node until it is stopped.
 pub(crate) async fn run(args: Args) -> Result {
+    if args.await_record && std::io::stdin().read_exact(&mut [0]).is_err() {
+        return Err(failed!(
+            "the command that started this node was interrupted"
+        ));
+    }
     let flags = Flags {
         config: args.config,
         data_dir: args.data_dir,

@@ -154,18 +154,7 @@ def unpack(archive: Path, folder: Path, name: str) -> None:
 def restore(name: str) -> None:
     """Start a new cluster with the data of the unpacked one."""
     Path(name).rename("old")
-    start = ["cluster", "up", "--detach", "--dir", name]
-    if not Path("old/node.key").exists():
-        snakepit(*start, "--from", "old")
-        return
-    # A restore brings no settings. Tokens need the node key, and the recorded pools need the label.
-    snakepit(*start, "--from", "old", "--nodes", "1")
-    snakepit("cluster", "down", "--dir", name)
-    key = Path(shutil.copy("old/node.key", name)).resolve()
-    settings = Path(name, "node-1/node.toml")
-    added = f'[node]\nkey = "{key}"\nlabels = {{ node = "first" }}\n'
-    settings.write_text(settings.read_text("utf-8").replace("[node]\n", added), "utf-8")
-    snakepit(*start)
+    snakepit("cluster", "up", "--detach", "--dir", name, "--from", "old")
 
 
 def run_together(scripts: dict[str, list[str]]) -> list[str]:

@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.manual.examples import Block, examples_of, read
-from tests.manual.manual import Reader
+from tests.manual.manual import Reader, commands
 from tests.manual.test_remote import PAGE as DEPLOYMENT
 from tests.manual.test_remote import SERVERS, THREE_SERVERS, write_settings
+from tests.removal.shops import add_user, connected_application, prepare_project
 from tests.support.clock import Clock
 from tests.support.machines import Machine, Network
 from tests.support.real_nodes import needs_nodes
@@ -23,7 +24,7 @@ POLICY = "--remove-before 90d"
 OPTIONS = pytest.mark.parametrize("option", [POLICY, "--remove-session shop"], ids=["policy", "incident"])
 SHOP = (
     "snakepit session create shop --ttl 365d; "
-    "snakepit var set api_key leaked -s shop; snakepit var set n 7 -s shop"
+    "snakepit var set api_key hunter2 -s shop; snakepit var set n 7 -s shop"
 )
 
 
@@ -41,8 +42,13 @@ def long_ago(tmp_path: Path) -> dict[str, str]:
     return clock.environment
 
 
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    return prepare_project(tmp_path, monkeypatch)
+
+
 def check_shop(machine: Machine) -> None:
-    assert "leaked" not in machine.run("snakepit log replay -o json")
+    assert "in 0 of" in machine.run("snakepit log search -", "hunter2\n")
     machine.run("snakepit log verify")
     nodes = json.loads(machine.run("snakepit cluster status -o json 2> /dev/null"))
     assert [(len(node["removals"]), node["jobs_paused"]) for node in nodes] == [(1, False)] * 3
@@ -52,26 +58,32 @@ def check_shop(machine: Machine) -> None:
 @examples_of(PAGE, "Before you start", name="trial")
 @examples_of(PAGE, "On one machine")
 @examples_of(PAGE, "Remove a secret from a live session", name="secret")
+@examples_of(PAGE, "Search the log", name="search")
 @examples_of(PAGE, "For auditors", name="audit")
 def test_one_machine(
     network: Network,
     long_ago: dict[str, str],
+    project: Path,
     option: str,
     trial: list[Block],
     examples: list[Block],
     secret: list[Block],
+    search: list[Block],
     audit: list[Block],
 ) -> None:
-    machine = network.add("machine", "10.0.0.1")
+    machine, laptop = network.add("machine", "10.0.0.1"), network.add("laptop", "10.0.0.11")
     reader = Reader({"": machine}, [])
-    machine.run("snakepit cluster up --workers 0 --detach", environment=long_ago)
+    machine.run("snakepit cluster up --address 10.0.0.1 --nodes 3 --workers 0 --detach", environment=long_ago)
     machine.run(SHOP)
     for block in secret:
         reader.type(block.text)
     machine.run("snakepit cluster down; snakepit cluster up --detach")
+    machine.run(f"snakepit deploy {project}")
     machine.run("snakepit log checkpoint > saved.checkpoint; cp .local/state/snakepit/default/cluster.pub .")
-    for block in (*trial, *examples):
-        reader.type(block.text.replace(POLICY, option))
+    with connected_application(laptop, add_user(machine)):
+        for block in (*trial, *examples, *search):
+            reader.type(block.text.replace(POLICY, option))
+    assert "VariableRegistered" in machine.run("snakepit log search hunter2 --dir .local/state/snakepit/old")
     check_shop(machine)
     assert machine.run("snakepit var get n -s shop") == "7\n"
     machine.run("cp -a .local/state/snakepit/old old")
@@ -79,23 +91,10 @@ def test_one_machine(
         reader.type(block.text)
 
 
-def test_cluster_up_names_what_it_does_not_copy(network: Network, long_ago: dict[str, str]) -> None:
-    machine = network.add("machine", "10.0.0.1")
-    machine.run("snakepit cluster up --dir first --nodes 1 --detach", environment=long_ago)
-    machine.run("snakepit pool add shop --adapter snakepit.demo --size 0")
-    machine.run("snakepit cluster down --dir first; mv first Old")
-    machine.run(r"printf '[limits]\nbatch_variables_max = 7\n' >> Old/node-1/node.toml")
-    up = "snakepit cluster up --dir first --from Old --detach"
-    machine.run(f"! {up} --remove-session typo && test ! -e first")
-    output = machine.run(f"{up} {POLICY} --workers 0 2>&1")
-    assert "were not copied: limits.batch_variables_max\n" in output
-    assert "has removed these pools: shop\n" in output
-
-
 @OPTIONS
 @examples_of(PAGE, "With systemd")
 def test_three_servers(
-    network: Network, long_ago: dict[str, str], option: str, examples: list[Block]
+    network: Network, long_ago: dict[str, str], project: Path, option: str, examples: list[Block]
 ) -> None:
     servers = [network.add(name, address) for name, address in SERVERS.items()]
     laptop = network.add("laptop", "10.0.0.11")
@@ -114,6 +113,22 @@ def test_three_servers(
     reader.type("each$ sudo systemctl stop snakepit")
     reader.type(start.text)
     reader.type("laptop$ snakepit login")
-    for block in examples:
-        reader.type(block.text.replace(POLICY, option))
+    laptop.run(f"snakepit deploy {project}")
+    stop, restore = (block.text.replace(POLICY, option) for block in examples)
+    with connected_application(laptop, add_user(laptop)):
+        reader.type(stop)
+        interrupt(servers[0], commands(restore)[0].text)
+        reader.type(restore)
     check_shop(laptop)
+
+
+def interrupt(server: Machine, restore: str) -> None:
+    """Kill the restore. If it was too quick, undo it."""
+    data = "/var/lib/snakepit/data"
+    server.run(
+        f"{restore} & until ls {data}/*.json 2> /dev/null; do sleep 0.002; done; kill -9 $! || true; wait"
+    )
+    if "identity.json" in server.run(f"ls {data}"):
+        server.run(f"rm -r {data}")
+    else:
+        assert "run the same command again" in server.run("! snakepit node --config /etc/snakepit/node.toml")

@@ -52,9 +52,8 @@ fn months_and_rest(text: &str) -> Option<(u32, Duration)> {
 
 /// Refuse the unit `m` where it could stand for months: without hours before it or seconds after it.
 fn check_minutes(text: &str) -> Result<(), String> {
-    let mut units = text.split(|letter: char| !letter.is_ascii_alphabetic());
-    let is_clock_time = |span: Span| span.get_hours() != 0 || span.get_seconds() != 0;
-    if units.any(|unit| unit == "m") && !text.parse().is_ok_and(is_clock_time) {
+    let units = || text.split(|letter: char| !letter.is_ascii_alphabetic());
+    if units().any(|unit| unit == "m") && !units().any(|unit| unit.starts_with(['h', 's'])) {
         return Err(format!(
             "{text} is ambiguous; hint: write mo for months or min for minutes, as in 12mo or 12min"
         ));

@@ -16,13 +16,6 @@ from tests.support.real_nodes import needs_nodes
 pytestmark = needs_nodes
 
 SEND = "from snakepit import durable\n@durable\ndef send(n: int) -> int: return n + 1\n"
-UNSUPPORTED = """
-from snakepit._tools._workflow import obstacles
-agent = object()
-obstacles.append(lambda value: "too old; hint: upgrade" if value is agent else "")
-@workflow
-def ask() -> str: return str(agent)
-"""
 
 
 def test_tools_in_several_modules(tmp_path: Path) -> None:
@@ -48,15 +41,6 @@ def test_tools_in_several_modules(tmp_path: Path) -> None:
         client.submit(mail, n=1, delay_s=3600)
         swapped = files | project("from billing import send")
         assert "the caller means mail.send" in fails(deployer.begin(swapped))
-
-
-def test_a_workflow_that_cannot_run_fails_the_deploy(tmp_path: Path) -> None:
-    deployer = Deployer(tmp_path)
-    with running(deployer, 1):
-        first = deployer.deploy(project(UNSUPPORTED.replace("@workflow", "@durable")))
-        printed = fails(deployer.begin(project(UNSUPPORTED)))
-        assert "the workflow ask can't run: too old" in printed
-        assert f"app runs release {first}" in printed
 
 
 def test_workflows_that_take_turns_are_reported(tmp_path: Path) -> None:

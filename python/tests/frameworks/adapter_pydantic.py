@@ -22,6 +22,7 @@ from snakepit._running import workflow_body
 from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn
 from tests.frameworks.adapter import APPROVERS, DEADLINE_S, BaseAdapter
 from tests.frameworks.provider import APIS, KEY
+from tests.support.waiting import WAIT_S
 
 
 @dataclass
@@ -77,9 +78,8 @@ class Adapter(BaseAdapter):
     def server(self):
         command, *arguments = self.setup.mcp
         env = {"FASTMCP_CHECK_FOR_UPDATES": "off"}
-        return MCPToolset(
-            StdioTransport(command, arguments, env, keep_alive=False, log_file=Path(os.devnull))
-        )
+        transport = StdioTransport(command, arguments, env, keep_alive=False, log_file=Path(os.devnull))
+        return MCPToolset(transport, init_timeout=WAIT_S)
 
     async def turn(self, session, text, _interrupt_id=None):
         message_id = uuid.uuid5(uuid.NAMESPACE_OID, current_job().id).hex

@@ -19,8 +19,6 @@ from snakepit.errors import Invalid
 
 # The key in a tool's metadata by which nodes and workers recognize a workflow.
 MARK: Final = "snakepit.workflow"
-# Integrations add these on import. Each says why a workflow can't use a value, or returns "".
-obstacles: Final[list[Callable[[Any], str]]] = []
 _OPTIONS: Final = [name for name in inspect.signature(durable).parameters if name != "idle_timeout_s"]
 
 
@@ -70,12 +68,6 @@ def workflow(description: Any = "", *, metadata: Mapping[str, object] | None = N
         return mark_durable(function)
 
     return mark(description) if is_bare else mark
-
-
-def find_obstacle(function: Callable[..., Any]) -> str:
-    """Why a workflow can't run with the installed libraries; empty if there is no known reason."""
-    values = reachable(function, skip=_runs_outside_workflow) if obstacles else ()
-    return next(filter(None, (obstacle(value) for value in values for obstacle in obstacles)), "")
 
 
 @functools.lru_cache(maxsize=1024)

@@ -15,7 +15,7 @@ REQUIREMENTS: Final = {
     "google-adk": ("google-adk>=2,<3",),
     "langgraph": ("langgraph>=1.0.1,<2", "langgraph-checkpoint>=3,<5"),
     "openai-agents": ("openai-agents>=0.8,<1",),
-    "pydantic-ai": ("pydantic-ai-slim>=2.63,<3",),
+    "pydantic-ai": ("pydantic-ai-slim>=2.84,<3",),
 }
 
 
@@ -32,13 +32,8 @@ def needs_extra(extra: str) -> Iterator[None]:
 def require_minimum(extra: str, installed: str) -> None:
     """Raise ImportError if the main package of an extra is older than its minimum."""
     package, _, minimum = REQUIREMENTS[extra][0].partition(",")[0].partition(">=")
-    if is_older(installed, minimum):
+    if _numbers(installed) < _numbers(minimum):
         raise ImportError(f"Snakepit needs {package} {minimum} or later, but {installed} is installed")
-
-
-def is_older(version: str, other: str) -> bool:
-    """Compare two versions by their numbers."""
-    return _numbers(version) < _numbers(other)
 
 
 def _numbers(version: str) -> list[int]:

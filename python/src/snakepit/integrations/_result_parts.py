@@ -67,7 +67,7 @@ class Parts:
 
     async def _stage(self, running: Any) -> dict[str, Any]:
         # A variable would escape the read rules and the erasure of the other sessions that the step has read.
-        if running.step.sources or not _session().id:
+        if running.step.sources or not cast("Any", current.get()).call.session_id:
             return {"sources": sorted(running.step.sources)}
         folder = f"agent_results/{running.idempotency_key}"
         # The step's own writes would commit together, and so exceed the limit too.

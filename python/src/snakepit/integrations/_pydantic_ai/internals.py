@@ -14,8 +14,6 @@ from typing import Any, Final
 import pydantic_ai as ai
 from pydantic_ai.messages import CapabilityEvent, CustomEvent, EnqueuedMessagesEvent
 
-from snakepit.integrations._extras import require_minimum
-
 _DISABLE_THREADS: Final = "pydantic_ai._utils:_disable_threads"
 _GUARD_CONTEXT: Final = "pydantic_ai.durable_exec._toolset:guard_run_context"
 _RECORD_USAGE: Final = "pydantic_ai._usage_attribution:record_usage"
@@ -55,15 +53,14 @@ def check(names: Mapping[str, str] = _NAMES) -> None:
     """Raise ImportError if a name is missing."""
     if missing := [f"{name} (to {reason})" for name, reason in names.items() if not _exists(name)]:
         raise ImportError(
-            f"pydantic-ai {ai.__version__} or its FastMCP lacks {', '.join(missing)}; "
-            "hint: upgrade Snakepit, or pin pydantic-ai-slim==2.85.* and fastmcp==4.2.*"
+            f"pydantic-ai {ai.__version__} or FastMCP lacks {', '.join(missing)}; "
+            "hint: upgrade Snakepit, or pin pydantic-ai-slim==2.85.* and, for MCP toolsets, fastmcp==4.2.*"
         )
 
 
 @functools.cache
 def check_mcp() -> None:
-    """The same for MCP toolsets, whose module is slow to import and needs FastMCP."""
-    require_minimum("fastmcp", _resolve("fastmcp:__version__"))
+    """The same for MCP toolsets, whose module is slow to import and needs FastMCP 4."""
     check(_MCP_NAMES)
 
 

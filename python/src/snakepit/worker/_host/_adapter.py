@@ -19,7 +19,6 @@ from snakepit._proto.snakepit_bridge_pb2 import SESSION_USE_OPTIONAL, SESSION_US
 from snakepit._proto.worker_v1_pb2 import Call
 from snakepit._tools import _django, _origins
 from snakepit._tools._importing import importing
-from snakepit._tools._workflow import find_obstacle
 from snakepit.errors import Invalid, NotFound
 from snakepit.worker._host._constructor import refuse_arguments
 from snakepit.worker._host._entries import EXECUTE_TOOL, Entry, find_tools, has_tools, logger, name_of_source
@@ -170,9 +169,9 @@ def load(
     if concurrency == "thread":
         host.require_thread_safe()
     # The other tools work, so the worker starts. A node reads these keys when it tests a new release.
-    for key, problem in _find_problems(host):
+    if problem := _describe_unserved(host):
         logger.warning("%s", problem)
-        host.specs[0].metadata[key] = problem
+        host.specs[0].metadata[_DEPLOY_WARNING] = problem
     if concurrency == "asyncio" and slots > 1 and any(it.is_workflow for it in host.entries.values()):
         logger.warning("%s", _TAKING_TURNS)
         metadata = host.specs[0].metadata
@@ -182,17 +181,15 @@ def load(
     return host
 
 
-def _find_problems(host: Host) -> Iterator[tuple[str, str]]:
-    for name, entry in host.entries.items():
-        if entry.is_workflow and (obstacle := find_obstacle(entry.function)):
-            yield "snakepit.deploy_error", f"the workflow {name} can't run: {obstacle}"
+def _describe_unserved(host: Host) -> str:
     if isinstance(host.source, ModuleType) and (names := sorted(set(unserved(host.source, host.entries)))):
         shown = ", ".join(names[:_UNSERVED_SHOWN]) + (" and others" if names[_UNSERVED_SHOWN:] else "")
         module, _, name = names[0].rpartition(".")
         hint = f"import each tool into {host.name} under a unique name, as in `from {module} import {name}`"
         if name in host.entries:
             hint = f"two tools are named {name}, so rename one with name=, and import it with `as`"
-        yield _DEPLOY_WARNING, f"the adapter doesn't serve {shown}; hint: {hint}"
+        return f"the adapter doesn't serve {shown}; hint: {hint}"
+    return ""
 
 
 def preload(path: str) -> None:

@@ -1,0 +1,233 @@
+"""A stored answer is replayed only for the run that got it, and a large one survives a lost worker."""
+
+import asyncio
+import contextlib
+import enum
+import uuid
+from collections import namedtuple
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, date, datetime
+from pathlib import Path
+
+import pydantic_ai as ai
+import pytest
+from pydantic import BaseModel, Field, SecretStr
+from pydantic_ai.models.wrapper import WrapperModel
+
+from snakepit import RetryLater, current_job, durable, errors, step, testing, workflow
+from snakepit.integrations._result_parts import Parts
+from snakepit.integrations._run_inputs import RunInputs
+from snakepit.integrations.pydantic_ai import SnakepitSteps
+from tests.frameworks import input_tools
+from tests.frameworks.agent_stage import World
+from tests.frameworks.common import text_of
+from tests.jobs.nodes import running
+from tests.support.real_nodes import needs_nodes
+from tests.workflows.test_patterns import Stage
+
+Plan = enum.Enum("Plan", "FREE PAID")
+Pair = namedtuple("Pair", "name count")
+
+
+@dataclass
+class Deps:
+    customer: object = None
+    api_key: str = ""
+    hidden: str = field(default="", repr=False)
+
+
+class Account(BaseModel):
+    name: str = "ann"
+    card: str = Field(default="", exclude=True)
+
+
+class Customer:
+    def __init__(self, name, cache=None):
+        self.name, self._cache = name, cache
+
+
+Before = make_dataclass("Order", ["id"])
+After = make_dataclass("Order", ["id", ("count", int, 1), ("notes", list, field(default_factory=list))])
+
+
+def difference(first, second, ignore=()):
+    """The parts that block the retry of a job whose deps change from `first` to `second`."""
+    stored = []
+
+    def run() -> None:
+        inputs = RunInputs(history=[], deps=second if stored else first, ignore=ignore, option="{}")
+        if not stored:
+            stored.append(inputs.stored)
+            raise RetryLater(0)
+        inputs.check(stored[0])
+
+    with testing.connect([run]) as client:
+        try:
+            client.submit("run").result()
+        except errors.Refused as error:
+            return error.message.partition("differs in ")[2]
+    return ""
+
+
+@pytest.mark.parametrize(
+    ("ann", "bob"),
+    [
+        ("ann", "bob"),
+        (None, 0),
+        (Plan.FREE, Plan.PAID),
+        (date(2027, 1, 1), date(2027, 1, 2)),
+        (uuid.UUID(int=1), uuid.UUID(int=2)),
+        (Path("ann"), Path("bob")),
+        (b"ann", b"bob"),
+        (["ann", "bob"], ["bob", "ann"]),
+        ({"ann"}, {"bob"}),
+        ({"ann@example.com": 1}, {"bob@example.com": 1}),
+        ([Pair("ann", 1)], [Pair("bob", 1)]),
+        ([Account()], [Account(name="bob")]),
+        ([Customer("ann")], [Customer("bob")]),
+    ],
+)
+def test_plain_data_counts_at_any_depth(ann, bob):
+    assert difference(ann, bob) == "deps"
+    assert difference(Deps(ann), Deps(bob)) == difference({"customer": ann}, {"customer": bob})
+    assert difference(Deps([ann]), Deps([bob])) == "deps.customer"
+    assert not difference(Deps(ann), Deps(bob), ignore=["deps.customer"])
+    assert not difference(Deps(ann), Deps(bob), ignore=["deps"])
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (Deps(api_key="one", hidden="one"), Deps(api_key="two", hidden="two")),
+        (SecretStr("one"), SecretStr("two")),
+        ({"token": "one"}, {"token": "two"}),
+        ("postgres://app:one@db/shop", "postgres://app:two@db/shop"),
+        (Account(card="1"), Account(card="2")),
+        (datetime(2027, 1, 1, tzinfo=UTC), datetime(2027, 1, 2, tzinfo=UTC)),
+        (Customer("ann", cache=1), Customer("ann", cache=2)),
+        ({"a": 1, "b": 2}, {"b": 2, "a": 1}),
+        (asyncio.Lock(), asyncio.Lock()),
+        (Before(7), After(7)),
+    ],
+)
+def test_secrets_times_clients_and_new_fields_do_not_count(first, second):
+    assert not difference(first, second)
+    assert not difference(Deps(first), Deps(second))
+
+
+def test_the_keys_of_a_map_count():
+    small, large = {"user": "ann"}, {"user": "ann", "admin": True}
+    assert (difference(small, large), difference(large, small)) == ("deps.admin", "deps")
+    assert not difference(large, small, ignore=["deps.admin"])
+
+
+def test_a_session_counts_by_its_id():
+    with testing.connect(input_tools) as client:
+        ann, bob = client.session("ann"), client.session("bob")
+    assert (difference(ann, bob), difference(ann, ann)) == ("deps", "")
+
+
+@pytest.mark.parametrize("tool", ["as_job", "as_workflow"])
+def test_instructions_may_change_between_chained_runs(tool):
+    world, wording = World(), ["Be brief"]
+
+    async def chain() -> None:
+        agent = world.agent("lead", system_prompt=wording[0], instructions=wording[0])
+        first = await agent.run("Go")
+        await agent.run("More", message_history=first.all_messages())
+        if tool == "as_workflow":
+            await asyncio.sleep(60)
+        elif current_job().attempt == 1:
+            raise RetryLater(60)
+
+    @durable
+    async def as_job() -> None:
+        await chain()
+
+    @workflow
+    async def as_workflow() -> None:
+        await chain()
+
+    with world.stage(as_job, as_workflow) as stage:
+        job = stage.submit(tool)
+        stage.client.run_jobs()
+        wording[0] = "Be polite"
+        stage.client.run_jobs(advance_s=61)
+        stage.result(job)
+    assert world.events == ["lead 0", "lead 1"]
+
+
+def test_a_workflow_that_swaps_two_runs_is_blocked():
+    world, customers = World(), ["ann", "bob"]
+
+    @workflow
+    async def run() -> None:
+        for customer in customers:
+            await world.agent("lead").run("Write a reply.", deps=customer)
+        await asyncio.sleep(60)
+
+    with world.stage(run) as stage:
+        stage.submit("run")
+        customers.reverse()
+        with pytest.raises(errors.Refused, match="differs in deps"):
+            stage.client.run_jobs(advance_s=61)
+    assert world.events == ["lead 0"] * 2
+
+
+@pytest.mark.parametrize("has_session", [True, False])
+def test_a_large_result_survives_a_worker_that_stops_before_its_parts_are_stored(has_session, monkeypatch):
+    world, document, resolve = World(), text_of(1, 4_500_000), Parts.resolve
+
+    async def forget_and_resolve(_parts, stored):
+        return await resolve(Parts(), stored)
+
+    monkeypatch.setattr(Parts, "resolve", forget_and_resolve)
+
+    async def read() -> str:
+        await world.happen("read")
+        return document
+
+    @workflow
+    async def run() -> bool:
+        result = await world.agent("lead", [("read", {})], "Done", tools=[read]).run("Go")
+        return result.all_messages()[2].parts[0].content == document
+
+    lost = contextlib.nullcontext() if has_session else pytest.raises(errors.ToolError, match="was lost")
+    with world.stage(run) as stage, lost:
+        assert (stage.session if has_session else stage.client).submit("run").result()
+        assert not stage.session.names("agent_results/*")
+    assert world.events.count("read") == 1
+
+
+@needs_nodes
+def test_on_a_node():
+    with running(1, input_tools, 1) as nodes:
+        stage = Stage(nodes.client, is_sealed=True)
+        stage.session["pending"] = ["ann", "bob"]
+        job = stage.submit("answer_all")
+        stage.ended(job)
+        assert "differs in deps" in job.status().reason
+        assert "reply-bob" not in stage.session
+        stage.session["pending"] = ["ann", "bob"]
+        job.retry().result()
+        assert stage.session["reply-bob"] == "For bob"
+
+        assert stage.result(stage.submit("read_large_file")) == input_tools.FILE_BYTES
+        assert not stage.session.names("agent_results/*")
+
+
+def test_an_agent_in_a_step_gets_no_half_answer():
+    class Cut(WrapperModel):
+        async def request(self, *_):
+            return ai.ModelResponse([ai.TextPart("Take two tablets, ")], state="incomplete")
+
+    @step
+    async def ask() -> str:
+        return (await ai.Agent(Cut("test"), capabilities=[SnakepitSteps()]).run("Go")).output
+
+    @workflow(retries=0)
+    async def run() -> str:
+        return await ask()
+
+    with testing.connect([run]) as client, pytest.raises(errors.ToolError, match="end marker"):
+        client.submit("run").result()

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterable, AsyncIterator
 from typing import Any
 
-from snakepit import AsyncTransaction, Transaction, durable, tool
-from snakepit.integrations.pydantic_ai import chat_turn
+import pydantic_ai as ai
+from snakepit import AsyncSession, AsyncTransaction, Transaction, durable, tool, workflow
+from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn
 
 from bench_lib.programs import agent
 from bench_lib.programs.chats import HISTORIES
@@ -19,6 +20,23 @@ async def chat(session: AsyncTransaction, request: dict[str, Any]) -> AsyncItera
     """Run a turn."""
     async for chunk in chat_turn(AGENT, session, request, last=HISTORIES["agent"]):
         yield chunk
+
+
+async def emit_text(context: ai.RunContext[AsyncSession], events: AsyncIterable[ai.AgentStreamEvent]) -> None:
+    """Stream the text of a model's response."""
+    async for token in agent.tokens(events):
+        context.deps.emit("answers", token)
+
+
+WORKFLOW_AGENT = agent.create(agent.weather, SnakepitSteps(event_stream_handler=emit_text))
+
+
+@workflow(serial=True, retries=3, timeout_s=120)
+async def workflow_chat(session: AsyncSession, text: str) -> None:
+    """Run the same turn as a workflow."""
+    history = agent.load(await session.last("chat", HISTORIES["agent"]))
+    result = await WORKFLOW_AGENT.run(text, message_history=history, deps=session)
+    await session.extend("chat", agent.dump(result.new_messages()))
 
 
 @tool

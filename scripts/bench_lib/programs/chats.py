@@ -22,8 +22,10 @@ DRAFT_OPS = ("drafts", "idle-drafts")
 # These pause before each turn, so that the previous one has ended on every node.
 IDLE_OPS = ("idle-stream", "idle-drafts")
 IDLE_S = 0.05
+# An agent's turn as a job and as a workflow.
+AGENT_OPS = ("agent", "agent-drafts")
 # The number of messages with which the sessions of an operation begin.
-HISTORIES = dict.fromkeys(("stream", "drafts", *IDLE_OPS), 20) | {"agent": 40}
+HISTORIES = dict.fromkeys(("stream", "drafts", *IDLE_OPS), 20) | dict.fromkeys(AGENT_OPS, 40)
 # The time for each token, for the operations that stream.
 TOKEN_S = dict.fromkeys(HISTORIES, MODEL_S / TOKENS) | {"paced": 0.02}
 # The operations that run a job of durable steps. The steps pass on a short text, or a model of `orders`.
@@ -68,8 +70,8 @@ class Chats:
         self.op = op
         # Whether each step adds a turn. Otherwise, it adds one to `count`.
         self.appends = op in TOKEN_S
-        # An agent also stores its tool call and the result.
-        self.turn_messages = 4 if op == "agent" else 2
+        # An agent also stores its tool calls and their results.
+        self.turn_messages = 4 if op in AGENT_OPS else 2
         # How long each turn of `IDLE_OPS` has waited for its first token.
         self.first_tokens_s: list[float] = []
 

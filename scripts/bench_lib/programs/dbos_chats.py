@@ -127,15 +127,7 @@ async def chat_turn(op: str, session: str, text: str) -> None:
 
 async def stream_text(_context: object, events: AsyncIterable[ai.AgentStreamEvent]) -> None:
     """Write the text of a model's response to the stream."""
-
-    async def tokens() -> AsyncIterator[str]:
-        async for event in events:
-            if isinstance(event, ai.PartStartEvent) and isinstance(event.part, ai.TextPart):
-                yield event.part.content
-            elif isinstance(event, ai.PartDeltaEvent) and isinstance(event.delta, ai.TextPartDelta):
-                yield event.delta.content_delta
-
-    await write_tokens(tokens())
+    await write_tokens(agent.tokens(events))
 
 
 AGENT = agent.create(DBOS.step()(agent.weather), DBOSDurability(event_stream_handler=stream_text))
@@ -156,8 +148,8 @@ async def store_messages(session: str, length: int, messages: list[Any]) -> None
 
 @DBOS.workflow()  # type: ignore[untyped-decorator]
 async def agent_turn(_op: str, session: str, text: str) -> None:
-    """Run a turn of the agent. Each model request and the tool call are steps."""
+    """Run a turn of the agent. Each model request and each tool call is a step."""
     length, stored = await load_messages(session)
-    result = await AGENT.run(text, message_history=ai.ModelMessagesTypeAdapter.validate_python(stored))
+    result = await AGENT.run(text, message_history=agent.load(stored))
     await store_messages(session, length, agent.dump(result.new_messages()))
     await DBOS.close_stream_async(STREAM)

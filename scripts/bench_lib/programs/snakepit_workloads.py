@@ -119,6 +119,8 @@ class Chats(chats.Chats):
 class DraftChats(Chats):
     """Runs each turn as a workflow. Like a page, each chat keeps one watch open."""
 
+    variable = "chat"
+
     def __init__(self, client: AsyncClient, op: str) -> None:
         super().__init__(client, op)
         self.watches: dict[str, AsyncWatch] = {}
@@ -126,7 +128,7 @@ class DraftChats(Chats):
     async def open(self, session: str) -> None:
         """Watch the chat."""
         if session not in self.watches:
-            watch = self.client.session(session).watch("chat", initial=False, drafts=True)
+            watch = self.client.session(session).watch(self.variable, initial=False, drafts=True)
             self.watches[session] = await watch.__aenter__()
 
     async def close(self) -> None:
@@ -137,6 +139,10 @@ class DraftChats(Chats):
     async def tokens(self, session: str, text: str) -> AsyncIterator[str]:
         """Submit a turn, and follow its draft until the list has the answer."""
         await self.client.session(session).submit("workflow_answer", text=text, op=self.op)
+        async for token in self._follow(session):
+            yield token
+
+    async def _follow(self, session: str) -> AsyncIterator[str]:
         shown = 0
         async with asyncio.timeout(TURN_TIMEOUT_S):
             async for update in self.watches[session]:
@@ -165,6 +171,19 @@ class AgentChats(Chats):
                 yield chunk["delta"]
 
 
+class AgentDraftChats(DraftChats, AgentChats):
+    """Runs each turn of the agent as a workflow."""
+
+    variable = "answers"
+
+    async def tokens(self, session: str, text: str) -> AsyncIterator[str]:
+        """Submit a turn, follow its draft, and wait until its messages are stored."""
+        job = await self.client.session(session).submit("workflow_chat", text=text)
+        async for token in self._follow(session):
+            yield token
+        await job.result()
+
+
 async def main(workload: str, endpoints: str) -> None:
     """Measure until standard input ends."""
     out = driver.responses()
@@ -173,7 +192,8 @@ async def main(workload: str, endpoints: str) -> None:
             queue = Jobs(client)
             await driver.serve_async(queue.measure, out, add_waiting=queue.add_waiting)
         elif workload == "chats":
-            kinds = {"agent": AgentChats, **dict.fromkeys(chats.DRAFT_OPS, DraftChats)}
+            agents = {"agent": AgentChats, "agent-drafts": AgentDraftChats}
+            kinds = agents | dict.fromkeys(chats.DRAFT_OPS, DraftChats)
             await chats.Runner(lambda op: kinds.get(op, Chats)(client, op)).serve(out)
         else:
             await steps.Runner(lambda _: Steps(client)).serve(out)

@@ -39,10 +39,11 @@ from bench_lib.tables.ratios import in_turn, ratio
 from bench_lib.tables.report import Run, Series, markdown
 from bench_lib.tables.sessions import CELLS, SESSIONS_OF_ONE, cell_of
 
-PYDANTIC_AI = "pydantic-ai-slim==2.84.0"
+PYDANTIC_AI = "pydantic-ai-slim==2.85.0"
 # What the services on Postgres need. Each has the module NAME_chats in `bench_lib.programs`.
 PACKAGES = {
     "postgres": (),
+    "plain": (PYDANTIC_AI,),
     "dbos": ("dbos==3.9.0", PYDANTIC_AI),
     "langgraph": (
         "langgraph==1.3.6",
@@ -67,6 +68,7 @@ TOOL_BYTES = 256
 CHATS = {"snakepit": 500, "postgres": 500, "restate": 500, "langgraph": 250, "dbos": 31}
 RATIOS = "Workload | System | Result | Compared with | Its result | Ratio"
 COSTS = "Load | System | CPU of client (ms) | Servers | Workers | Total | Entries | Requests | Node (MB)"
+ADDED = "System | CPU for a turn (ms) | Added to the plain agent | Share of what DBOS adds"
 MERGING = (
     "Snakepit sends a turn's first token at once, and merges those that follow within 40 ms into one message."
     " The service on Postgres and LangGraph send each token by itself. DBOS merges {dbos_tokens} tokens into"
@@ -119,14 +121,18 @@ def workloads(flags: argparse.Namespace) -> Iterator[list[Comparison]]:
             cell = Cell(theirs, callers, sessions=sessions)
             engines = selected(Side("restate", cell), Side("dbos", cell))
             steps.append(Comparison(row, title, Side("snakepit", cell._replace(op=ours)), engines))
-    agent = Comparison("agent", "Agent", chats("agent", 31, "agent"), selected(chats("dbos", 62, "agent")))
+    rivals = [*selected(chats("dbos", 62, "agent")), chats("plain", 31, "agent")]
+    agents = [
+        Comparison("agent", "Agent as a chat turn", chats("agent", 31, "agent"), rivals),
+        Comparison("agent", "Agent as a workflow", chats("agent-workflow", 31, "agent-drafts"), rivals),
+    ]
     tools = []
     for name, op in (*((name, "atomic") for name in CELLS), ("many", "plain")):
         cell = cell_of(name, op)
         row = "atomic" if op == "atomic" and name != "shared" else "tools"
         title = f"{op.title()} tool, sessions: {cell.sessions}"
         tools.append(Comparison(row, title, Side("snakepit", cell), selected(Side("postgres", cell))))
-    for group in (streams, steps, [agent], tools):
+    for group in (streams, steps, agents, tools):
         if plans := [plan for plan in group if plan.row in flags.rows]:
             yield [each for plan in plans for each in with_builds(plan, list(flags.also))]
 
@@ -170,7 +176,7 @@ class Systems:
             system = Restate(port, "restate-chats", self.flags.restate_workers)
         elif name == "web":
             system = WebLoad(name, "web", project())
-        elif name == "agent":
+        elif name in ("agent", "agent-workflow"):
             system = SnakepitLoad(name, "chats", project(module="agent_tools", packages=[PYDANTIC_AI]))
         else:
             system = SnakepitLoad(name, "chats", project())
@@ -237,7 +243,25 @@ def compare(systems: Systems, plans: Sequence[Comparison]) -> list[str]:
     sides = sorted((side for side in runs if runs[side]), key=lambda side: side.cell[1::-1])
     costs = markdown(COSTS, (costs_of(side, runs[side]) for side in sides))
     notes = [MERGING.format_map(vars(systems.flags))] if plans[0].ours.cell.op in TOKEN_S else []
-    return [*ratios, *costs, *notes, f"Other processes used up to {worst:.2f} cores.", ""]
+    added = added_costs({side.system: runs[side] for side in sides}) if plans[0].row == "agent" else []
+    return [*ratios, *costs, *added, *notes, f"Other processes used up to {worst:.2f} cores.", ""]
+
+
+def added_costs(runs: Mapping[str, Series]) -> list[str]:
+    """Return the table of what each system adds to the agent, in the CPU time of all its processes."""
+    totals_ms = {
+        name: median(sum(run["result"]["cpu_us"].values()) for run in series) / 1000
+        for name, series in runs.items()
+    }
+    if "plain" not in totals_ms:
+        return []
+    added_ms = {name: total - totals_ms["plain"] for name, total in totals_ms.items()}
+    dbos_ms = added_ms.get("dbos")
+    lines = (
+        [name, f"{totals_ms[name]:.2f}", f"{added:.2f}", f"{added / dbos_ms:.0%}" if dbos_ms else "-"]
+        for name, added in added_ms.items()
+    )
+    return markdown(ADDED, lines)
 
 
 def costs_of(side: Side, series: Series) -> list[object]:
@@ -335,7 +359,7 @@ def read_flags(parser: argparse.ArgumentParser, words: Sequence[str] | None = No
     add("--also", type=build, action="append", default=[], metavar="NAME=BINARY,PYTHON", help=text)
     flags = parser.parse_args(words)
     flags.also = dict(flags.also)
-    if taken := flags.also.keys() & {*RIVALS, "snakepit", "web", "agent"}:
+    if taken := flags.also.keys() & {*RIVALS, "snakepit", "web", "agent", "agent-workflow", "plain"}:
         parser.error(f"--also: the name {min(taken)} is taken")
     for option, valid in (("rows", ROWS), ("against", RIVALS), ("chats", CHATS)):
         if unknown := set(getattr(flags, option)) - set(valid):

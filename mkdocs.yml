@@ -71,7 +71,8 @@ nav:
           - Build a web service: docs/guides/web-service.md
           - Serve a model: docs/guides/models.md
           - Build an agent: docs/guides/agents.md
-          - Agent frameworks: docs/guides/frameworks.md
+          - Other agent frameworks: docs/guides/frameworks.md
+          - Serve several tenants: docs/guides/tenants.md
           - Example agent: python/examples/agent/README.md
           - Example agent as a workflow: python/examples/workflow_agent/README.md
           - Example chat: python/examples/chat/README.md
@@ -99,7 +100,6 @@ nav:
       - APIs:
           - Python API: docs/reference/python-api.md
           - Errors: docs/reference/errors.md
-          - Framework integrations: docs/reference/integrations.md
           - Snakepit for Elixir: docs/reference/compatibility.md
       - Values:
           - Python values: docs/reference/values.md

@@ -20,7 +20,6 @@ from tests.frameworks.test_pydantic_ai import question
 from tests.frameworks.workflow_tools import scripted
 from tests.jobs.nodes import running
 from tests.manual.agent_world import World
-from tests.manual.examples import examples_of
 from tests.support.real_nodes import needs_nodes
 from tests.workflows import test_patterns
 from tests.workflows.pattern_tools import effects
@@ -298,31 +297,3 @@ def test_counting_tokens_is_a_step():
     with testing.connect([run]) as client, pytest.raises(ToolError, match="UsageLimitExceeded"):
         client.submit("run").result()
     assert counts == [7]
-
-
-@examples_of("docs/reference/integrations.md", "Agents in workflows")
-def test_the_documented_example(examples, provider, monkeypatch, capsys):
-    provider.reset()
-    monkeypatch.setenv("OPENAI_BASE_URL", f"http://127.0.0.1:{provider.server_port}/v1")
-    monkeypatch.setenv("OPENAI_API_KEY", "none")
-    monkeypatch.setenv("MODEL", "openai-chat:m")
-    names = {"__name__": __name__}
-    approval, delegation = examples
-    exec(approval.text, names)
-    with testing.connect([names["support"]]) as client:
-        stage = Stage(client)
-        job = stage.submit("support", request="Please refund A17")
-        asked = stage.question(job)
-        assert asked.value == {"tool": "refund", "arguments": {"order": "A17", "amount": 40}}
-        stage.acting_as("staff-eve").job(job.name).answer(asked.id, True)
-        assert job.result().endswith("step 3.")
-    assert capsys.readouterr().out.count("refund A17 40") == 1
-    assert len(provider.prompts) == 3
-
-    monkeypatch.setenv("MODEL", "test")
-    exec(delegation.text, names)
-    with testing.connect([names["manage"]]) as client:
-        stage = Stage(client)
-        job = stage.submit("manage", request="Go")
-        stage.acting_as("staff-eve").job(job.name).answer(stage.question(job).id, True)
-        assert "no tool calls" in job.result()

@@ -1,4 +1,4 @@
-"""Tests of whole chats with each framework's runner, of the examples, and of docs/guides/frameworks.md."""
+"""Tests of whole chats with each framework's runner, and of the examples."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import operator
 import os
-import re
 import runpy
 import subprocess
 import sys
@@ -32,7 +31,6 @@ from snakepit.integrations.google_adk import SnakepitSessionService
 from snakepit.integrations.langgraph import SnakepitSaver
 from snakepit.integrations.openai_agents import SnakepitSession
 from tests.frameworks.common import in_loop, log_bytes, new_prefix, text_of
-from tests.manual.examples import Block, examples_of
 from tests.support.real_nodes import needs_nodes
 
 ROOT = Path(__file__).parents[3]
@@ -201,21 +199,6 @@ async def test_the_adk_example_resumes_a_turn(cluster: LocalCluster) -> None:
     session = await service.get_session(app_name="chat", user_id="ann", session_id="first")
     assert [event.author for event in session.events if event.content] == ["user", *["assistant"] * 3]
     await service.close()
-
-
-@examples_of("docs/guides/frameworks.md", language="py")
-def test_manual(
-    examples: list[Block],
-    cluster: LocalCluster,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    """The blocks have the language `py`, so that test_pages.py need not install the frameworks again."""
-    monkeypatch.setenv("SNAKEPIT_ENDPOINTS", ",".join(cluster.endpoints))
-    assert len(examples) == 7
-    for block in (example.text for example in examples):
-        exec(compile(block, "docs/guides/frameworks.md", "exec"), {"__name__": "manual"})
-        assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", block)
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Runs the recipes for agents with the real frameworks, and a scripted model."""
+"""Runs the recipe for follow-up messages with pydantic-ai, and a scripted model."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import json
 import os
 import random
 import runpy
-import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -19,11 +18,10 @@ from snakepit import Client, testing
 from snakepit._testing._node import Node
 from tests.frameworks import agent_stage
 from tests.jobs.nodes import running, state_at_end
-from tests.manual.agent_world import World
 from tests.manual.examples import Block, examples_of, read
 from tests.manual.test_recipes import lines, wait_for_jobs
 from tests.support.real_nodes import needs_nodes
-from tests.support.waiting import WAIT_S, wait_until
+from tests.support.waiting import wait_until
 
 PAGE = "docs/guides/recipes.md"
 SEED = int(os.environ.get("SNAKEPIT_SEED", "1"))
@@ -61,23 +59,6 @@ async def reply(messages, _):
     return ModelResponse([TextPart(" ".join(texts) or "finished")])
 
 agent.model = FunctionModel(reply)
-"""
-# The provider is `World`, which calls `find_order` and then `refund`. Here, the first is a sub-agent.
-AGENTS_SDK = """
-from pathlib import Path
-from agents import OpenAIProvider
-from pydantic import BaseModel
-
-class Order(BaseModel):
-    order: str
-
-provider = OpenAIProvider(use_responses=False)
-clerk = Agent(name="clerk").as_tool("find_order", "", parameters=Order, input_builder=lambda _: "Look it up")
-agent.tools.append(clerk)
-
-def print(*words):
-    with Path(FOLDER, "effects").open("a") as file:
-        file.write(" ".join(words) + "\\n")
 """
 
 
@@ -218,7 +199,7 @@ def test_a_stop_during_the_first_request_keeps_the_message(tmp_path, monkeypatch
         assert "hello" in str(stage.session["history"])
 
 
-@examples_of(PAGE, "Run agents", count=1)
+@examples_of(PAGE, "Run agents")
 def test_turn_1000_costs_at_most_twice_turn_20(examples, tmp_path, monkeypatch):
     def measure(node, method, request, *rest):
         response = answer(node, method, request, *rest)
@@ -248,29 +229,3 @@ def test_turn_1000_costs_at_most_twice_turn_20(examples, tmp_path, monkeypatch):
     assert early[1] > 20 * 4000
     assert late[0] <= 2 * early[0]
     assert late[1] <= 2 * early[1]
-
-
-@needs_nodes
-@examples_of(PAGE, "Run agents")
-def test_the_agents_sdk_streams_delegates_and_asks_without_repeating_anything(examples, tmp_path):
-    _, recipe = examples
-    write_module(tmp_path, recipe, AGENTS_SDK)
-    with World() as world:
-        threading.Thread(target=world.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{world.server_port}/v1"
-        env = {"MODEL": "m", "OPENAI_BASE_URL": url, "OPENAI_API_KEY": "none"}
-        with running(1, SimpleNamespace(__name__="recipe"), 1, cwd=str(tmp_path), env=env) as nodes:
-            session = nodes.client.create_session("s")
-            world.failures["tokens 2"] = [500]
-            job = session.submit("support", request="Please refund A17")
-            wait_until(lambda: job.status().questions)
-            [question] = job.status().questions
-            assert question.value["tool"] == "refund"
-            session.with_options(principal="staff-eve").job(job.name).answer(question.id, True)
-            assert job.result(WAIT_S) == "Reply 5 in step 3."
-            # The second request is the sub-agent's, and the stream of the third has broken.
-            texts = [f"Reply {number} in step {step}." for number, step in ((1, 1), (2, 1), (4, 2), (5, 3))]
-            assert [part["text"] for part in session["chat"]] == texts
-        world.shutdown()
-    assert len(world.prompts) == 5
-    assert [line.split()[:2] for line in lines(tmp_path / "effects")] == [["refund", "A17"]]

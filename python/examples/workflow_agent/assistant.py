@@ -8,7 +8,7 @@ from collections.abc import AsyncIterable
 import pydantic_ai as ai
 import scripted_model
 
-from snakepit import AsyncSession, AsyncTransaction, Transaction, current_job, step, tool, workflow
+from snakepit import AsyncSession, AsyncTransaction, Transaction, current_job, durable, step, tool, workflow
 from snakepit.integrations.pydantic_ai import SnakepitSteps
 
 Context = ai.RunContext[AsyncSession]
@@ -58,7 +58,7 @@ def promise_nothing(answer: str) -> str:
 async def refund(ctx: Context, order: str) -> str:
     """Refund an order, if the customer confirms it."""
     if not await ctx.deps.ask(f"Refund order {order}?", by="*", timeout_s=86400, default=False):
-        return "not confirmed"
+        return "It was not confirmed."
     return (await clerk.run(f"Pay back order {order}", deps=ctx.deps, usage=ctx.usage)).output
 
 
@@ -75,7 +75,17 @@ def send(session: Transaction, message_id: str, text: str) -> None:
     """Each message has a job, which answers it unless the running one gets to it first."""
     session.append("chat", {"id": message_id, "text": text, "data": {"by": "user"}})
     session.append("inbox", text)
-    session.submit("converse")
+    turn = session.submit("converse")
+    session.submit("note_end", when_ended=[turn], name=turn.name)
+
+
+@durable(retries=3)
+async def note_end(session: AsyncSession, name: str) -> None:
+    """Mark a stop or a failure in the transcript. A job of its own also sees a cancelled turn."""
+    turn = await session.job(name).status()
+    end = "stopped" if turn.stopped or turn.state == "cancelled" else turn.state
+    if end != "succeeded":
+        await session.append("chat", {"id": name, "text": "", "data": {"end": end}})
 
 
 async def take_inbox(session: AsyncTransaction) -> list[str]:

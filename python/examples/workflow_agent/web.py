@@ -7,7 +7,8 @@ from typing import Annotated
 from uuid import UUID, uuid4
 
 from fastapi import Body, Depends, FastAPI, Request
-from fastapi.responses import FileResponse, JSONResponse, RedirectResponse, StreamingResponse
+from fastapi.responses import FileResponse, JSONResponse, RedirectResponse
+from sse_starlette import EventSourceResponse, ServerSentEvent
 
 from snakepit import AsyncSession, Update, connect_async, errors
 
@@ -42,28 +43,37 @@ async def send(session: Chat, message: UUID, text: Text) -> None:
 
 @app.put("/chats/{chat}/jobs/{job}/answers/{question}")
 async def answer(session: Chat, job: UUID, question: int, is_approved: Annotated[bool, Body()]) -> None:
-    await session.job(job.hex).answer(question, is_approved)
+    try:
+        await session.job(job.hex).answer(question, is_approved)
+    except errors.Refused:
+        raise errors.Refused("this question was already answered or closed") from None
 
 
 @app.post("/chats/{chat}/stop")
 async def stop(session: Chat) -> None:
     """The queued jobs go first, or one of them would start. Their messages stay in the inbox."""
-    jobs = [job async for job in session.jobs(state="open")]
+    jobs = [job async for job in session.jobs(tool="converse", state="open")]
     for job in sorted(jobs, key=lambda job: job.position, reverse=True):
         await session.job(job.name).stop()
 
 
 @app.get("/chats/{chat}/events")
-async def follow(session: Chat) -> StreamingResponse:
-    """Send the transcript, however long it is, and then every change."""
+async def follow(session: Chat) -> EventSourceResponse:
+    """Send the transcript, however long it is, and then every change.
 
-    async def events() -> AsyncIterator[str]:
+    Unlike a plain streaming response, this one turns off a proxy's buffering, and ends when the server does.
+    """
+
+    async def events() -> AsyncIterator[ServerSentEvent]:
         async with session.watch("chat", drafts=True, jobs=True) as watch:
             async for update in watch:
                 kind, data = describe(update)
-                yield f"event: {kind}\ndata: {json.dumps(data)}\n\n"
+                yield ServerSentEvent(json.dumps(data), event=kind)
 
-    return StreamingResponse(events(), media_type="text/event-stream", headers={"Cache-Control": "no-store"})
+    # The default ping is a comment, which keeps a proxy's connection open, but which the page can't see.
+    return EventSourceResponse(
+        events(), ping=15, ping_message_factory=lambda: ServerSentEvent("0", event="ping")
+    )
 
 
 def describe(update: Update) -> tuple[str, object]:

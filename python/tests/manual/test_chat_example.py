@@ -219,6 +219,7 @@ def test_stop_keeps_what_was_written(page: Page, model: Model) -> None:
     model.asked("One", "Once upon", "Two", "Three").finish_with("Yes")
     page.reload()
     shows(page, "One", "Once upon", "Two", "", "Three", "Yes")
+    expect(page.locator(".stopped")).to_have_text(["Once upon", ""])
 
 
 def test_only_temporary_errors_are_retried(page: Page, model: Model) -> None:

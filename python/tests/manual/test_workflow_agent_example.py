@@ -8,10 +8,12 @@ import re
 import runpy
 import shutil
 import socket
+import uuid
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
+import httpx
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, expect
@@ -33,15 +35,31 @@ STORY = runpy.run_path(str(FOLDER / "scripted_model.py"))["STORY"]
 ARRANGE, PAYING, PAID = "Let me arrange that refund.", "I am paying it back.", "The money is on its way."
 REJECTED, ACCEPTED = "I guarantee that it arrives tomorrow.", "Parcels usually arrive within three days."
 MARKUP = "<img src=x onerror=fail()> &amp;"
-ANSWERS = [STORY, ARRANGE, PAYING, PAID, REJECTED, ACCEPTED, MARKUP, f"About your refund: {PAID}"]
+ABOUT, STOPPED, FAILED = f"About your refund: {PAID}", "Stopped.", "That failed. Please ask again."
+ANSWERS = [
+    STORY,
+    ARRANGE,
+    PAYING,
+    PAID,
+    REJECTED,
+    ACCEPTED,
+    MARKUP,
+    f"{ABOUT} {REJECTED}",
+    f"{ABOUT} {ACCEPTED}",
+]
+ASKED = ["Refund A17", ARRANGE, "The assistant calls refund"]
+REFUNDED = [PAYING, "The clerk calls pay", PAID]
 # Added to the model. After a word, it waits while the file `hold-WORD` exists. `break-WORD` fails it once.
 FAULTS = """
 from pathlib import Path
+from pydantic_ai import ModelHTTPError
 
 async def faulty(messages, agent):
     if "markup" in str(messages[-1].parts[-1].content):
         yield MARKUP
         return
+    if "Please fail" in str(messages[-1].parts[-1].content):
+        raise ModelHTTPError(400, "scripted")
     async for word in stream(messages, agent):
         yield word
         name = re.sub(r"\\W", "", str(word))[:20]
@@ -179,22 +197,22 @@ def test_reloads_a_broken_stream_an_approval_and_a_follow_up(tabs, site) -> None
         shows(tabs, "Refund A17", "Let me arrange")
         page.reload()
         shows(tabs, "Refund A17", "Let me arrange")
-    asked = ["Refund A17", ARRANGE, "The assistant calls refund"]
-    shows(tabs, *asked)
+    shows(tabs, *ASKED)
     page.reload()
     send(page, "When will it arrive?")
-    shows(tabs, *asked, "When will it arrive?")
+    shows(tabs, *ASKED, "When will it arrive?")
     for scheme in ("light", "dark"):
         page.emulate_media(color_scheme=scheme)
         result = Axe().run(page)
         assert result.violations_count == 0, result.generate_report()
-    page.get_by_role("button", name="Approve").click()
-    whole = [*asked, "When will it arrive?", PAYING, "The clerk calls pay", PAID, ACCEPTED]
+    page.get_by_role("button", name="Approve").dblclick()
+    whole = [*ASKED, "When will it arrive?", *REFUNDED, f"{ABOUT} {ACCEPTED}"]
     shows(tabs, *whole, is_idle=True)
+    expect(page.get_by_role("alert")).to_have_text(["", ""])
     page.reload()
     shows(tabs, *whole, is_idle=True)
     session = session_of(site, page)
-    assert REJECTED in [part["text"] for part in session["chat"]]
+    assert f"{ABOUT} {REJECTED}" in [part["text"] for part in session["chat"]]
     assert (len(session["payments"]), len(session["history"])) == (1, 1)
 
 
@@ -205,17 +223,90 @@ def test_stop_keeps_the_text_so_far_and_closes_a_question(tabs, site) -> None:
         send(page, "A story")
         shows(tabs, *bubbles)
         page.get_by_role("button", name="Stop").click()
-        shows(tabs, *bubbles, is_idle=True)
+        shows(tabs, *bubbles, STOPPED, is_idle=True)
     expect(page.locator(".interrupted")).to_have_text(bubbles[-1])
     send(page, "Refund A17")
     expect(page.get_by_role("button", name="Approve")).to_be_visible()
     page.get_by_role("button", name="Stop").click()
-    bubbles += ["Refund A17", ARRANGE, "The assistant calls refund"]
+    bubbles += [STOPPED, *ASKED, STOPPED]
     shows(tabs, *bubbles, is_idle=True)
     expect(page.get_by_role("button", name="Approve")).to_have_count(0)
     send(page, "Show markup")
     shows(tabs, *bubbles, "Show markup", MARKUP, is_idle=True)
     assert "payments" not in session_of(site, page)
+
+
+def test_each_end_is_marked_once_and_in_its_place(tabs, site) -> None:
+    page, _ = tabs
+    send(page, "Please fail")
+    shows(tabs, "Please fail", FAILED, is_idle=True)
+    send(page, "Refund A17")
+    with holding(site, "paying"):
+        page.get_by_role("button", name="Approve").click()
+        bubbles = ["Please fail", FAILED, *ASKED, "I am paying"]
+        shows(tabs, *bubbles)
+        send(page, "When?")
+        page.get_by_role("button", name="Stop").click()
+        bubbles = [*bubbles[:-1], "When?", "I am paying", STOPPED]
+        shows(tabs, *bubbles, is_idle=True)
+    page.reload()
+    shows(tabs, *bubbles, is_idle=True)
+    assert "payments" not in session_of(site, page)
+
+
+def test_a_cancelled_turn_is_marked_too(tabs, site) -> None:
+    page, _ = tabs
+    send(page, "Refund A17")
+    expect(page.get_by_role("button", name="Approve")).to_be_visible()
+    [job] = session_of(site, page).jobs(tool="converse")
+    session_of(site, page).job(job.name).cancel()
+    shows(tabs, *ASKED, STOPPED, is_idle=True)
+
+
+def test_two_messages_during_an_answer_get_two_answers(tabs, site) -> None:
+    page, _ = tabs
+    with holding(site, "parcel"):
+        send(page, "A story")
+        shows(tabs, "A story", "On day 1, the parcel")
+        send(page, "Refund B22")
+        send(page, "When will it arrive?")
+    page.get_by_role("button", name="Approve").click()
+    questions = ["A story", "Refund B22", "When will it arrive?"]
+    shows(tabs, *questions, STORY, *ASKED[1:], *REFUNDED, f"{ABOUT} {ACCEPTED}", is_idle=True)
+
+
+def test_the_page_reconnects_after_silence_and_after_error_statuses(tabs, site) -> None:
+    page, _ = tabs
+    statuses = [502, 503]
+    page.clock.install()
+    page.reload()
+    send(page, "Refund A17")
+    shows(tabs, *ASKED)
+    # The last status repeats, as from a proxy whose backend is down.
+    page.route("**/events", lambda it: it.fulfill(status=statuses.pop() if statuses[1:] else statuses[0]))
+    for _ in range(2):
+        with page.expect_response("**/events"):
+            page.clock.fast_forward(46_000)
+    with page.expect_response("**/answers/*"):
+        page.get_by_role("button", name="Approve").click()
+    shows(tabs[1:], *ASKED, *REFUNDED, ABOUT, is_idle=True)
+    expect(page.get_by_role("alert")).to_have_text(["Connection lost. Reconnecting…", ""])
+    page.unroute("**/events")
+    shows(tabs, *ASKED, *REFUNDED, ABOUT, is_idle=True)
+    expect(page.get_by_role("alert")).to_have_text(["", ""])
+
+
+def test_ctrl_c_ends_the_backend_while_a_tab_is_open(site, tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener, httpx.Client(timeout=WAIT_S) as http:
+        command, environment = (
+            f"{BACKEND.text.strip()} --fd {listener.fileno()}",
+            shell(tmp_path, site.cluster.endpoints),
+        )
+        address = f"http://127.0.0.1:{listener.getsockname()[1]}/chats/{uuid.uuid4()}/events"
+        # The end of this block sends SIGINT, and waits for the process.
+        with running(command, copy_project(tmp_path), environment, pass_fds=[listener.fileno()]):
+            events = http.send(http.build_request("GET", address), stream=True)
+            assert (events.status_code, events.headers["x-accel-buffering"]) == (200, "no")
 
 
 def test_a_transcript_of_5_mib_loads(tabs, site) -> None:

@@ -29,6 +29,7 @@ fn main() {
         .expect("OUT_DIR can be written");
     let calls = "#[derive(serde::Serialize, serde::Deserialize)]";
     let bytes = r#"#[serde(with = "crate::byte_string")]"#;
+    let optional = r#"#[serde(default, skip_serializing_if = "crate::event::is_default")]"#;
     prost_build::Config::new()
         .btree_map(["."])
         .extern_path(format!("{PACKAGE}.Value"), "crate::Value")
@@ -49,6 +50,9 @@ fn main() {
         .field_attribute(format!("{PACKAGE}.JobEntryRecorded.consumes_signal"), "#[serde(skip)]")
         .type_attribute(format!("{PACKAGE}.WaitCondition"), calls)
         .type_attribute(format!("{PACKAGE}.Removal"), calls)
+        // Manifests and signed statements of 0.10.0 lack these fields.
+        .field_attribute(format!("{PACKAGE}.Removal.rules"), optional)
+        .field_attribute(format!("{PACKAGE}.Removal.calls"), optional)
         .compile_fds(descriptors)
         .expect("the schema generates code");
 }

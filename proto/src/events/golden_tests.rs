@@ -163,6 +163,8 @@ fn full_events_have_all_fields() {
         let older = [
             "ClusterRestored",
             "ClusterRestored-ranked",
+            "ClusterRestored-rewritten",
+            "EventRemoved",
             "ListChanged",
             "JobStarted",
             "JobStarted-again",

@@ -62,6 +62,10 @@ pub struct Cause {
     pub keeps_answers: bool,
 }
 
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 include!(concat!(env!("OUT_DIR"), "/payload_names.rs"));
 
 /// A call that an event is about. Texts that the event does not have are empty.

@@ -21,7 +21,7 @@
 //! | 15 | The grace period after an outage can be capped, and no longer counts as a use |
 //! | 16 | No decision changes; all nodes know the pool settings `queue_bytes_max` and `served_by`, and the affinity `none` |
 //! | 17 | No decision changes; the log has removed events. Only a restore that removes some begins this version |
-//! | 18 | The decisions with a predicate for this version in [`Version`]; new jobs follow the rules of 0.11.0 |
+//! | 18 | The decisions with a predicate for this version in [`Version`]; new jobs follow the rules of 0.11.0; sessions can have removed events |
 
 use std::ops::RangeInclusive;
 

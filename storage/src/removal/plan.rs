@@ -3,20 +3,22 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use snakepit_machine::{CallRecord, Event, JobRows as _, Payload, Rows, RowsExt as _};
+use snakepit_machine::evolve::ENDED_JOBS_KEPT_MS;
+use snakepit_machine::{CallRecord, Event, JobRows as _, Payload, Rows, RowsExt as _, stored};
 
-use super::Scope;
+use super::graph::Hold;
+use super::jobs::Jobs;
+use super::table::{Entry, Table, hashed_key};
+use super::{Rules, Scope, removed_event, removed_job_event};
 use crate::error::rows_error;
-use crate::replay::SpillMap;
-
-/// Beyond this size, a plan moves to temporary files.
-const MEMORY_BYTES_MAX: usize = 16 << 20;
 
 /// What an event is part of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A session, with its jobs and calls.
     Session,
+    /// A finished job of a shared session that stays, with the calls of its attempts.
+    Job,
     /// A batch of call records.
     Batch,
     /// A call without a session.
@@ -34,6 +36,8 @@ pub enum Kind {
 pub enum Fate {
     /// It is replaced by `EventRemoved`.
     Removed(Kind),
+    /// It is a batch that loses this number of call records, and keeps the others.
+    Trimmed(u64),
     /// It stays, although it is from before the cut.
     Kept(Kind),
     /// It stays, although it is about a call of a removed session.
@@ -67,19 +71,15 @@ impl Lifetimes {
 struct Call {
     /// Position of the last one.
     last: u64,
-    /// Whether one is from after the cut, or holds an idempotency key that outlasts its session.
-    is_needed: bool,
+    /// Its time.
+    last_ms: u64,
+    /// Whether one holds an idempotency key that outlasts its session.
+    holds_key: bool,
     /// Whether its start is among them. Otherwise, it may have begun in its session.
     has_start: bool,
 }
 
-/// A value of a plan, which stores it as numbers. A missing one has only zeros.
-trait Entry {
-    fn from_numbers(numbers: [u64; 4]) -> Self;
-    fn numbers(self) -> [u64; 4];
-}
-
-impl Entry for Lifetimes {
+impl Entry<4> for Lifetimes {
     fn from_numbers([end, end_ms, next_start, recent_end_ms]: [u64; 4]) -> Self {
         Self {
             end,
@@ -94,38 +94,54 @@ impl Entry for Lifetimes {
     }
 }
 
-impl Entry for Call {
-    fn from_numbers([last, is_needed, has_start, _]: [u64; 4]) -> Self {
+impl Entry<4> for Call {
+    fn from_numbers([last, last_ms, holds_key, has_start]: [u64; 4]) -> Self {
         Self {
             last,
-            is_needed: is_needed > 0,
+            last_ms,
+            holds_key: holds_key > 0,
             has_start: has_start > 0,
         }
     }
 
     fn numbers(self) -> [u64; 4] {
-        [self.last, self.is_needed.into(), self.has_start.into(), 0]
+        let (holds_key, has_start) = (self.holds_key.into(), self.has_start.into());
+        [self.last, self.last_ms, holds_key, has_start]
     }
 }
 
-/// The fates of a log's events. [`Self::observe`] must see all events, in order, before anything else is asked.
+/// The fates of a log's events. [`Self::observe`] must see all events in order, and [`Self::finish`] must follow, before
+/// anything else is asked.
 #[derive(Debug)]
 pub struct Plan {
     scope: Scope,
+    rules: Rules,
     cut: u64,
-    /// [`Lifetimes`] and [`Call`]s. The keys are hashes, so temporary files reveal no ids.
-    entries: SpillMap,
+    /// Jobs and stored responses from this time on stay, milliseconds since 1970.
+    recent_ms: u64,
+    /// [`Lifetimes`] and [`Call`]s.
+    entries: Table,
+    /// `None` under the rules of 0.10.0.
+    jobs: Option<Jobs>,
     /// The sessions that a rate limit depends on, at most one for each tool, and whether they ended before the cut.
     rate_limited: BTreeMap<String, bool>,
 }
 
 impl Plan {
     /// A plan that has seen no events.
-    pub fn new(scope: Scope) -> Self {
+    pub fn new(scope: Scope, rules: Rules) -> Self {
+        let recent_ms = match rules {
+            Rules::WholeBatches => 0,
+            Rules::Current { time_ms } => time_ms.saturating_sub(ENDED_JOBS_KEPT_MS),
+        };
+        let recent_ms = recent_ms.min(scope.before_ms);
         Self {
+            jobs: (rules != Rules::WholeBatches).then(|| Jobs::new(scope.before_ms, recent_ms)),
             scope,
+            rules,
             cut: 0,
-            entries: SpillMap::with_memory(MEMORY_BYTES_MAX),
+            recent_ms,
+            entries: Table::default(),
             rate_limited: BTreeMap::new(),
         }
     }
@@ -141,6 +157,9 @@ impl Plan {
         if is_old {
             self.cut = event.position;
         }
+        if let Some(jobs) = &mut self.jobs {
+            jobs.observe(event, rows)?;
+        }
         let (kind, id) = owner(event);
         match &event.payload {
             _ if kind == Kind::Session && !self.scope.includes(id) => Ok(()),
@@ -153,6 +172,9 @@ impl Plan {
                 let pace = rows.tool_pace(&body.tool).map_err(rows_error)?;
                 if (pace.started_ms, pace.until_us) == (event.time_ms, body.paced_until_us) {
                     self.rate_limited.entry(id.to_owned()).or_default();
+                    if let Some(jobs) = &mut self.jobs {
+                        jobs.hold(body.submitted, Hold::RateLimit)?;
+                    }
                 }
                 Ok(())
             }
@@ -173,14 +195,19 @@ impl Plan {
             _ if kind == Kind::Call => {
                 let holds_key = holds_key(event, rows)?;
                 self.change(kind, id, |call: &mut Call| {
-                    call.last = event.position;
+                    (call.last, call.last_ms) = (event.position, event.time_ms);
                     call.has_start |= matches!(event.payload, Payload::CallStarted(_));
                     let is_outside = call.has_start || session_of_call(&event.payload).is_empty();
-                    call.is_needed |= !is_old || (holds_key && is_outside);
+                    call.holds_key |= holds_key && is_outside;
                 })
             }
             _ => Ok(()),
         }
+    }
+
+    /// Call this after the last event.
+    pub fn finish(&mut self) -> io::Result<()> {
+        self.jobs.as_mut().map_or(Ok(()), Jobs::finish)
     }
 
     fn note_end(&mut self, kind: Kind, id: &str, event: &Event) -> io::Result<()> {
@@ -196,24 +223,26 @@ impl Plan {
         let (kind, id) = owner(event);
         let (is_old, takes_all) = (event.position <= self.cut, self.scope.sessions.is_empty());
         let (is_removed, is_of_removed) = match (kind, &event.payload) {
-            (_, Payload::EventRemoved(_)) => return Ok(Fate::Unaffected),
             (Kind::Archive, _) => (true, false),
-            (Kind::Session | Kind::Program, _) => {
-                let end = || self.get(kind, id).map(|it: Lifetimes| it.end);
-                (is_old && event.position <= end()?, false)
+            (Kind::Session | Kind::Program, _)
+                if is_old && event.position <= self.get::<Lifetimes>(kind, id)?.end =>
+            {
+                (true, false)
             }
+            (_, Payload::EventRemoved(_)) => return Ok(Fate::Unaffected),
+            (Kind::Session, _) if is_old && self.is_of_removed_job(event)? => {
+                return Ok(Fate::Removed(Kind::Job));
+            }
+            (Kind::Batch, Payload::CallsRecorded(_)) if is_old && takes_all => (true, false),
             (Kind::Batch, Payload::CallsRecorded(batch)) => {
-                let has_removed = self.has_removed_session(&batch.calls, event.position)?;
-                (is_old && (takes_all || has_removed), has_removed)
+                let others = self.other_calls(batch, event.position)?.len();
+                let count = batch.calls.len() - others;
+                if is_old && count > 0 && others > 0 && self.rules != Rules::WholeBatches {
+                    return Ok(Fate::Trimmed(count as u64));
+                }
+                (is_old && count > 0, count > 0)
             }
-            (Kind::Call, payload) => {
-                let (call, session): (Call, _) =
-                    (self.get(kind, id)?, self.session(session_of_call(payload))?);
-                let is_free = !session.is_kept_at(call.last);
-                let is_of_removed = is_free && session.end > 0;
-                let is_selected = is_of_removed || (takes_all && is_free);
-                (is_selected && !call.is_needed, is_of_removed)
-            }
+            (Kind::Call, payload) => self.call_fate(id, session_of_call(payload))?,
             _ => (false, false),
         };
         Ok(match (is_removed, is_of_removed, is_old) {
@@ -224,17 +253,88 @@ impl Plan {
         })
     }
 
-    /// Whether a batch has a call of a removed session. It may have been written after the id was reused.
-    fn has_removed_session(&self, calls: &[CallRecord], position: u64) -> io::Result<bool> {
-        for call in calls {
+    /// The bytes that take the place of an event with this fate; `None` if it stays as it is.
+    pub fn replacement(&self, event: &Event, fate: Fate) -> io::Result<Option<Vec<u8>>> {
+        Ok(match (fate, &event.payload) {
+            (Fate::Removed(Kind::Job), _) => Some(removed_job_event(event)),
+            (Fate::Removed(_), _) => Some(removed_event(event)),
+            (Fate::Trimmed(_), Payload::CallsRecorded(batch)) => {
+                let calls = self.other_calls(batch, event.position)?;
+                let calls = calls.into_iter().cloned().collect();
+                Some(snakepit_proto::events::encode(Event {
+                    payload: Payload::CallsRecorded(stored::CallsRecorded { calls }),
+                    ..event.clone()
+                }))
+            }
+            _ => None,
+        })
+    }
+
+    /// Whether a call without a session is removed, and whether it is about a removed session.
+    fn call_fate(&self, call_id: &str, session_id: &str) -> io::Result<(bool, bool)> {
+        let (call, session): (Call, _) =
+            (self.get(Kind::Call, call_id)?, self.session(session_id)?);
+        let (mut is_of_kept_job, mut is_of_removed_job) = (false, false);
+        if let Some(jobs) = &self.jobs {
+            let job = jobs.job_of_call(call_id)?;
+            is_of_kept_job = jobs.hold_of(job)?.is_some();
+            is_of_removed_job = !is_of_kept_job && jobs.is_in(job, session_id)?;
+        }
+        let is_free = !session.is_kept_at(call.last);
+        let is_of_removed = is_free && session.end > 0;
+        let takes_all = self.scope.sessions.is_empty();
+        let is_selected = is_of_removed || (takes_all && (is_free || is_of_removed_job));
+        let needs_key = call.holds_key && (call.last_ms >= self.recent_ms || is_of_kept_job);
+        let is_needed = call.last > self.cut || needs_key;
+        Ok((is_selected && !is_needed, is_of_removed))
+    }
+
+    /// The calls of a batch that are of no removed session. It may have been written after an id was reused.
+    fn other_calls<'a>(
+        &self,
+        batch: &'a stored::CallsRecorded,
+        position: u64,
+    ) -> io::Result<Vec<&'a CallRecord>> {
+        let mut others = Vec::new();
+        for call in &batch.calls {
             let session = self.session(&call.session_id)?;
-            if session.end > 0
-                && (!session.is_kept_at(position) || call.started_ms <= session.end_ms)
-            {
-                return Ok(true);
+            let is_later = session.is_kept_at(position) && call.started_ms > session.end_ms;
+            if session.end == 0 || is_later {
+                others.push(call);
             }
         }
-        Ok(false)
+        Ok(others)
+    }
+
+    /// The jobs, if the scope covers them.
+    fn removable_jobs(&self) -> Option<&Jobs> {
+        self.jobs
+            .as_ref()
+            .filter(|_| self.scope.sessions.is_empty())
+    }
+
+    fn is_of_removed_job(&self, event: &Event) -> io::Result<bool> {
+        let Some(jobs) = self.removable_jobs() else {
+            return Ok(false);
+        };
+        let job = jobs.owner(event)?;
+        job.map_or(Ok(false), |job| Ok(jobs.hold_of(job)?.is_none()))
+    }
+
+    /// Why the job that an event is part of stays, if it is one of a shared session.
+    pub(crate) fn hold_of(&self, event: &Event) -> io::Result<Option<Hold>> {
+        let Some(jobs) = self.removable_jobs() else {
+            return Ok(None);
+        };
+        jobs.owner(event)?.map_or(Ok(None), |job| jobs.hold_of(job))
+    }
+
+    /// Whether the job that was submitted at a position is removed from a session that stays.
+    pub(crate) fn removes_job(&self, session_id: &str, submitted: u64) -> io::Result<bool> {
+        let Some(jobs) = self.removable_jobs() else {
+            return Ok(false);
+        };
+        Ok(jobs.is_in(submitted, session_id)? && jobs.hold_of(submitted)?.is_none())
     }
 
     /// The sessions that ended before the cut, while their jobs still counted towards a rate limit.
@@ -260,33 +360,18 @@ impl Plan {
         self.get(Kind::Session, id)
     }
 
-    fn get<T: Entry>(&self, kind: Kind, id: &str) -> io::Result<T> {
-        let bytes = self.entries.get(&key(kind, id))?.unwrap_or_default();
-        let mut numbers = [0; 4];
-        for (number, bytes) in numbers.iter_mut().zip(bytes.as_chunks().0) {
-            *number = u64::from_le_bytes(*bytes);
-        }
-        Ok(T::from_numbers(numbers))
+    fn get<T: Entry<4>>(&self, kind: Kind, id: &str) -> io::Result<T> {
+        self.entries.get(&hashed_key(kind as u8, &[id]))
     }
 
-    fn change<T: Entry>(
+    fn change<T: Entry<4>>(
         &mut self,
         kind: Kind,
         id: &str,
         change: impl FnOnce(&mut T),
     ) -> io::Result<()> {
-        let mut entry: T = self.get(kind, id)?;
-        change(&mut entry);
-        let value = entry.numbers().map(u64::to_le_bytes);
-        self.entries.set(&key(kind, id), Some(value.as_flattened()));
-        Ok(())
+        self.entries.change(&hashed_key(kind as u8, &[id]), change)
     }
-}
-
-fn key(kind: Kind, id: &str) -> [u8; 32] {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&[kind as u8]).update(id.as_bytes());
-    hasher.finalize().into()
 }
 
 /// What an event is part of, and its id. Whatever is not listed here stays.

@@ -2,15 +2,16 @@
 
 use std::io;
 
-use snakepit_machine::{HeadRow, RowKey, RowsExt as _};
+use snakepit_machine::{HeadRow, JobRows as _, Row, RowKey, RowsExt as _};
 
-use crate::codec::keys;
+use crate::codec::{self, keys};
 use crate::error::rows_error;
+use crate::removal::{Plan, may_be_shared};
 use crate::state_store::{StateStore, StateView};
 
 /// Fail at the first difference, and name it.
-pub(super) fn check(old: &StateStore, new: &StateStore) -> io::Result<()> {
-    let difference = old.with_view(|old| new.with_view(|new| first_difference(old, new)))?;
+pub(super) fn check(old: &StateStore, new: &StateStore, plan: &Plan) -> io::Result<()> {
+    let difference = old.with_view(|old| new.with_view(|new| first_difference(old, new, plan)))?;
     match difference {
         None => Ok(()),
         Some(difference) => Err(io::Error::other(format!(
@@ -20,22 +21,56 @@ pub(super) fn check(old: &StateStore, new: &StateStore) -> io::Result<()> {
     }
 }
 
-fn first_difference(old: &StateView<'_>, new: &StateView<'_>) -> io::Result<Option<String>> {
-    let (mut old_rows, mut new_rows) = (compared_rows(old), compared_rows(new));
-    loop {
-        let rows = (old_rows.next().transpose()?, new_rows.next().transpose()?);
-        let difference = match rows {
-            (None, None) => break,
-            (one, other) if one == other => continue,
-            (Some((key, _)), Some((other, _))) if key == other => {
-                format!("the row {key:?} differs")
+fn first_difference(
+    old: &StateView<'_>,
+    new: &StateView<'_>,
+    plan: &Plan,
+) -> io::Result<Option<String>> {
+    let mut new_rows = compared_rows(new);
+    let mut next = new_rows.next().transpose()?;
+    for row in compared_rows(old) {
+        let (key, value) = row?;
+        let difference = match &next {
+            Some((other, other_value)) if *other == key && *other_value == value => {
+                next = new_rows.next().transpose()?;
+                continue;
             }
-            (_, Some((key, _))) if !has(old, &key)? => format!("the row {key:?} appears"),
-            (Some((key, _)), _) | (None, Some((key, _))) => format!("the row {key:?} is missing"),
+            Some((other, _)) if *other == key => format!("the row {key:?} differs"),
+            _ if may_be_missing(old, plan, &key, &value)? => continue,
+            Some((other, _)) if !has(old, other)? => format!("the row {other:?} appears"),
+            _ => format!("the row {key:?} is missing"),
         };
         return Ok(Some(difference));
     }
+    if let Some((key, _)) = next {
+        return Ok(Some(format!("the row {key:?} appears")));
+    }
     Ok((counts(old)? != counts(new)?).then(|| "the cluster's counts differ".to_owned()))
+}
+
+/// Whether a row of the old log may belong to a removed job.
+fn may_be_missing(
+    old: &StateView<'_>,
+    plan: &Plan,
+    key: &RowKey,
+    value: &[u8],
+) -> io::Result<bool> {
+    let job = match key {
+        // The session's row has the epochs of its answers, so only those of removed events can be missing.
+        RowKey::Request(session_id, ..) => return Ok(may_be_shared(session_id)),
+        RowKey::EndedJob(..) => match codec::decode(value)? {
+            Row::Job(job) => Some(job),
+            _ => None,
+        },
+        RowKey::JobSteps(session_id, _, page) => {
+            let name = page.split('@').next().unwrap_or_default();
+            old.job(session_id, name).map_err(rows_error)?
+        }
+        _ => None,
+    };
+    job.map_or(Ok(false), |job| {
+        plan.removes_job(&job.session_id, job.submitted)
+    })
 }
 
 fn has(view: &StateView<'_>, key: &RowKey) -> io::Result<bool> {
@@ -56,6 +91,8 @@ fn compared_rows<'a>(
         Ok((RowKey::Request(session_id, ..), _)) => !session_id.is_empty(),
         // A tool's last start may have been in a removed session. The plan looks after the limits that are still in force.
         Ok((RowKey::Head | RowKey::Segment(_) | RowKey::ToolPace(_), _)) => false,
+        // A session's first workflow sets it. Without that one, the next does, and a later position is just as true.
+        Ok((RowKey::LastDeletion(session_id), _)) => !may_be_shared(session_id),
         _ => true,
     })
 }
@@ -76,6 +113,7 @@ mod tests {
 
     use super::*;
     use crate::records::{ApplyEntry, EntryId, EntryPayload};
+    use crate::removal::Rules;
     use crate::traits::StateStorage as _;
 
     fn state(sessions: &[(&str, u64)]) -> (StateStore, tempfile::TempDir) {
@@ -105,13 +143,16 @@ mod tests {
     #[test]
     fn the_first_difference_is_named() {
         let old = state(&[("a", 5_000), ("c", 5_000)]);
-        check(&old.0, &old.0).unwrap();
+        let plan = Plan::new(Default::default(), Rules::WholeBatches);
+        check(&old.0, &old.0, &plan).unwrap();
         for (sessions, expected) in [
             (&[("a", 5_000), ("c", 6_000)][..], r#"("c") differs"#),
             (&[("c", 5_000)], r#"("a") is missing"#),
             (&[("a", 5_000), ("b", 5_000)], r#"("b") appears"#),
         ] {
-            let error = check(&old.0, &state(sessions).0).unwrap_err().to_string();
+            let error = check(&old.0, &state(sessions).0, &plan)
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -9,6 +9,7 @@ mod conflicts;
 mod founding;
 mod from_base;
 mod later;
+mod report;
 mod rewrite;
 mod source;
 mod stopped_nodes;
@@ -19,13 +20,13 @@ use std::path::PathBuf;
 
 use snakepit_machine::{
     Body, Cause, EndRollout, Event, PauseJobs, Payload, REMOVALS_SINCE, Removal, RemovePool,
-    RolloutOutcome, RowsExt as _, automatic_version, json, stored,
+    RolloutOutcome, RowsExt as _, SAFE_DEFAULTS_SINCE, automatic_version, json, stored,
 };
 
 pub use self::founding::{Founding, Step};
 use self::from_base::Damage;
 use self::later::Later;
-pub use self::rewrite::{Kept, KeptSession, Removed, Rewrite};
+pub use self::report::{Kept, KeptJobs, KeptSession, Removed, Rewrite};
 pub use self::source::{Moment, RestoreSource};
 pub use self::stopped_nodes::StoppedNodes;
 use crate::backup::last_restore;
@@ -36,7 +37,7 @@ use crate::identity::{DataLock, Identity, now_ms};
 pub use crate::lineage::restores_before;
 use crate::log_store::LogStore;
 use crate::records::{EntryPayload, NodeAddress};
-use crate::removal::Scope;
+use crate::removal::{Rules, Scope};
 use crate::replay::decode;
 use crate::state_store::StateStore;
 use crate::traits::StateStorage as _;
@@ -161,7 +162,7 @@ pub fn restore(
         nodes.check_target(&node.dir)?;
     }
     if let Some(scope) = &options.remove {
-        check_allows_removals(node)?;
+        version_for_rules(node, Rules::CURRENT)?;
         rewrite::check(source, scope)?;
     }
     let _lock = DataLock::acquire(&node.dir)?;
@@ -209,9 +210,8 @@ fn attempt(
         })?,
     };
     let mut machine_version = automatic_version(node.machine_version);
-    if !restored.removals.is_empty() {
-        check_allows_removals(node)?;
-        machine_version = machine_version.max(REMOVALS_SINCE);
+    for removal in &restored.removals {
+        machine_version = machine_version.max(version_for_rules(node, removal.rules)?);
     }
     on_step(Step::LogApplied, &state)?;
     let head = state.head();
@@ -309,12 +309,17 @@ fn replay(
     Ok((restored, base, later))
 }
 
-fn check_allows_removals(node: &FirstNode) -> io::Result<()> {
-    if node.machine_version >= REMOVALS_SINCE {
-        return Ok(());
+/// The version of the state machine that can replay a log after a removal by these rules. Fails unless the node may use it.
+fn version_for_rules(node: &FirstNode, rules: u32) -> io::Result<u32> {
+    let version = match rules {
+        0 => REMOVALS_SINCE,
+        _ => SAFE_DEFAULTS_SINCE,
+    };
+    if node.machine_version >= version {
+        return Ok(version);
     }
     Err(invalid_input(format_args!(
-        "a cluster with removed events uses version {REMOVALS_SINCE} of the state machine, but the node may only use version {}; \
+        "a cluster with removed events uses version {version} of the state machine, but the node may only use version {}; \
          hint: raise raft.machine_version_max",
         node.machine_version
     )))

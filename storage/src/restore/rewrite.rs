@@ -3,102 +3,23 @@
 use std::path::Path;
 use std::{fs, io};
 
-use serde::Serialize;
-use snakepit_machine::{Event, Payload, Removal, Rows, RowsExt as _};
+use snakepit_machine::{Event, Payload, Removal, RowsExt as _};
 use snakepit_proto::files::file_error;
 use snakepit_proto::hex;
 
+use super::report::{Rewrite, Tally};
 use super::{BATCH_EVENTS, OnStep, RestoreSource, Step, comparison};
 use crate::codec::StoredEvent;
 use crate::error::{damaged, invalid_input, rows_error};
 use crate::identity::{DataDir, make_dir, now_ms};
 use crate::lineage::utc;
-use crate::removal::{CUT_AGE_MIN_MS, Fate, Kind, Plan, Scope, is_removed, removed_event};
-use crate::replay::{SpillMap, decode};
+use crate::removal::{CUT_AGE_MIN_MS, Fate, Kind, Plan, Rules, Scope, is_removed};
+use crate::replay::decode;
 use crate::state_store::StateStore;
 use crate::state_store::events::READ_BYTES;
 
 /// Size of the scratch state's block cache. Its events are only read in order.
 const CACHE_BYTES: usize = 8 << 20;
-/// Maximum length of each list of sessions in a [`Rewrite`].
-const NAMES_MAX: usize = 20;
-/// Beyond this size, the ids of unfinished calls, or those of forks, move to temporary files.
-const IDS_BYTES_MAX: usize = 4 << 20;
-
-/// What a restore has removed, and what it has kept.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rewrite {
-    /// The record in the new log; `None` if nothing was old enough, so that the log is unchanged.
-    pub record: Option<Removal>,
-    /// What is gone.
-    pub removed: Removed,
-    /// What stays, although it is from before the cut.
-    pub kept: Kept,
-    /// The first ended sessions whose jobs still count towards a tool's rate limit. They are kept, unless the scope names them.
-    pub rate_limited_sessions: Vec<String>,
-}
-
-/// The numbers of removed things.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Removed {
-    /// Sessions. One id can count several times.
-    pub sessions: u64,
-    /// Their events.
-    pub session_events: u64,
-    /// Batches of call records.
-    pub call_batches: u64,
-    /// Events of calls without a session.
-    pub call_events: u64,
-    /// Events of global programs.
-    pub program_events: u64,
-    /// `EventsArchived` events.
-    pub archive_events: u64,
-}
-
-/// What is old, but stays.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Kept {
-    /// Sessions that began before the cut.
-    pub sessions: u64,
-    /// Their events before the cut.
-    pub session_events: u64,
-    /// Those with the most events, among the ones in the scope that still exist.
-    pub largest_sessions: Vec<KeptSession>,
-    /// Events of calls without a session, and batches of call records.
-    pub call_events: u64,
-    /// Events of global programs.
-    pub program_events: u64,
-    /// Events about pools, releases, users, subjects and nodes.
-    pub cluster_events: u64,
-    /// The first existing sessions that were copied from the id of a removed one, directly or through other copies.
-    pub forks: Vec<String>,
-    /// The same for sessions that have ended, but whose events stay.
-    pub ended_forks: Vec<String>,
-    /// Events of any age that belong to no session, and are about calls of removed sessions.
-    pub late_call_events: u64,
-    /// The first sessions that have the output of a call which began in a removed session with the same id.
-    pub sessions_with_late_calls: Vec<String>,
-}
-
-/// A session that still exists.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct KeptSession {
-    /// Its id.
-    pub session: String,
-    /// Number of its events.
-    pub events: u64,
-}
-
-impl Removed {
-    /// Number of all removed events.
-    pub fn events(&self) -> u64 {
-        self.session_events
-            + self.call_batches
-            + self.call_events
-            + self.program_events
-            + self.archive_events
-    }
-}
 
 /// Refuse what can be refused before the source is read.
 pub(super) fn check(source: &RestoreSource, scope: &Scope) -> io::Result<()> {
@@ -183,7 +104,8 @@ pub(super) fn rewrite(
     on_step: OnStep<'_>,
 ) -> io::Result<Rewrite> {
     old.release_memory()?;
-    let (mut plan, rows) = (Plan::new(scope.clone()), old.rows());
+    let (time_ms, rows) = (now_ms(), old.rows());
+    let mut plan = Plan::new(scope.clone(), Rules::Current { time_ms });
     let (old_size, old_root) = old.tree_head();
     for events in batches(old, old_size) {
         let mut position = 0;
@@ -193,15 +115,11 @@ pub(super) fn rewrite(
         }
         on_step(Step::Scanned(position), new)?;
     }
+    plan.finish()?;
     for id in &scope.sessions {
         check_named(id, &plan, old, earlier)?;
     }
-    let mut result = Rewrite {
-        rate_limited_sessions: plan.rate_limited().take(NAMES_MAX).cloned().collect(),
-        ..Rewrite::default()
-    };
-    let mut open_calls = SpillMap::with_memory(IDS_BYTES_MAX);
-    let mut forks = SpillMap::with_memory(IDS_BYTES_MAX);
+    let mut tally = Tally::new(&plan, &rows);
     let removes_any = removes_any(old, &plan)?;
     for events in batches(old, old_size) {
         let events = events?;
@@ -212,15 +130,8 @@ pub(super) fn rewrite(
                 Fate::Removed(_) if !removes_any => Fate::Unaffected,
                 fate => fate,
             };
-            result.count(&event, fate);
-            if !matches!(fate, Fate::Removed(_)) {
-                result.follow_fork(&event, (&plan, &rows), &mut forks)?;
-            }
-            result.follow_call(&event, fate, &mut open_calls)?;
-            let bytes = match fate {
-                Fate::Removed(_) => removed_event(&event),
-                _ => stored.bytes,
-            };
+            tally.add(&event, fate)?;
+            let bytes = plan.replacement(&event, fate)?.unwrap_or(stored.bytes);
             let copy = StoredEvent::new(event.position, bytes, &hash);
             hash = copy.hash;
             copies.push(copy);
@@ -228,8 +139,8 @@ pub(super) fn rewrite(
         new.load(copies)?;
         on_step(Step::Rewritten(new.head().position), new)?;
     }
-    comparison::check(old, new)?;
-    result.kept.largest_sessions = largest_sessions(new, scope)?;
+    comparison::check(old, new, &plan)?;
+    let mut result = tally.finish(new, scope)?;
     if removes_any {
         result.record = Some(Removal {
             before_ms: scope.before_ms,
@@ -239,7 +150,9 @@ pub(super) fn rewrite(
             old_size,
             old_root: hex(&old_root),
             former_ids: former_ids(old, earlier)?,
-            time_ms: now_ms(),
+            time_ms,
+            rules: Rules::CURRENT,
+            calls: result.removed.trimmed_calls,
         });
     }
     Ok(result)
@@ -304,105 +217,6 @@ fn check_named(id: &str, plan: &Plan, old: &StateStore, earlier: &[Removal]) -> 
         ),
     };
     Err(invalid_input(format_args!("session {id:?} {problem}")))
-}
-
-impl Rewrite {
-    fn count(&mut self, event: &Event, fate: Fate) {
-        let (removed, kept) = (&mut self.removed, &mut self.kept);
-        if let Payload::SessionCreated(_) = &event.payload {
-            removed.sessions += u64::from(matches!(fate, Fate::Removed(_)));
-            kept.sessions += u64::from(matches!(fate, Fate::Kept(_)));
-        }
-        *match fate {
-            Fate::Removed(Kind::Session) => &mut removed.session_events,
-            Fate::Removed(Kind::Batch) => &mut removed.call_batches,
-            Fate::Removed(Kind::Call) => &mut removed.call_events,
-            Fate::Removed(Kind::Program) => &mut removed.program_events,
-            Fate::Removed(_) => &mut removed.archive_events,
-            Fate::Kept(Kind::Session) => &mut kept.session_events,
-            Fate::Kept(Kind::Batch | Kind::Call) => &mut kept.call_events,
-            Fate::Kept(Kind::Program) => &mut kept.program_events,
-            Fate::Kept(_) => &mut kept.cluster_events,
-            Fate::Late => &mut kept.late_call_events,
-            Fate::Unaffected => return,
-        } += 1;
-    }
-
-    /// Name a kept session if it descends from a removed one. `forks` has the ids of those so far.
-    fn follow_fork(
-        &mut self,
-        event: &Event,
-        (plan, rows): (&Plan, &dyn Rows),
-        forks: &mut SpillMap,
-    ) -> io::Result<()> {
-        let Payload::SessionCreated(body) = &event.payload else {
-            return Ok(());
-        };
-        let (id, original) = (&event.session_id, original_of(&body.imported_from));
-        let is_copy = plan.removes_session(original)? || forks.get(original.as_bytes())?.is_some();
-        if is_copy {
-            // An export may be imported after its id was reused, so the id stays.
-            forks.set(id.as_bytes(), Some(b"fork"));
-            let current = rows.session(id).map_err(rows_error)?;
-            let names = match current.is_some_and(|it| it.created_ms == event.time_ms) {
-                true => &mut self.kept.forks,
-                false => &mut self.kept.ended_forks,
-            };
-            if names.len() < NAMES_MAX && !names.contains(id) {
-                names.push(id.clone());
-            }
-        }
-        Ok(())
-    }
-
-    /// A call that outlives its session is journaled in the next one with that id, whose revisions must have no gaps.
-    /// `open` has the unfinished calls of removed sessions.
-    fn follow_call(&mut self, event: &Event, fate: Fate, open: &mut SpillMap) -> io::Result<()> {
-        let (call_id, is_open) = match &event.payload {
-            _ if event.session_id.is_empty() => return Ok(()),
-            Payload::CallStarted(body) => (&body.call_id, true),
-            Payload::CallChunksPut(body) => (&body.call_id, true),
-            Payload::CallEnded(body) => (&body.call_id, false),
-            _ => return Ok(()),
-        };
-        let (key, names) = (call_id.as_bytes(), &mut self.kept.sessions_with_late_calls);
-        if matches!(fate, Fate::Removed(_)) {
-            open.set(key, is_open.then_some(b"open"));
-        } else if names.len() < NAMES_MAX
-            && !names.contains(&event.session_id)
-            && open.get(key)?.is_some()
-        {
-            names.push(event.session_id.clone());
-        }
-        Ok(())
-    }
-}
-
-/// The session id in `ID@REVISION`.
-fn original_of(imported_from: &str) -> &str {
-    imported_from
-        .rsplit_once('@')
-        .map_or(imported_from, |(id, _)| id)
-}
-
-fn largest_sessions(state: &StateStore, scope: &Scope) -> io::Result<Vec<KeptSession>> {
-    state.with_view(|view| {
-        let mut largest: Vec<KeptSession> = Vec::new();
-        for row in view.find_sessions("*", "")? {
-            let row = row?;
-            let is_listed = match scope.sessions.is_empty() {
-                true => row.created_ms < scope.before_ms,
-                false => scope.sessions.contains(&row.id),
-            };
-            if is_listed {
-                let (session, events) = (row.id, row.revision);
-                let index = largest.partition_point(|other| other.events >= events);
-                largest.insert(index, KeptSession { session, events });
-                largest.truncate(NAMES_MAX);
-            }
-        }
-        Ok(largest)
-    })
 }
 
 /// The ids of the founding, and of the restores whose ids no earlier removal has recorded.

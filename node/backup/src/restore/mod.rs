@@ -353,13 +353,14 @@ fn report(restored: &Restored, is_backup: bool, notes: Notes) {
 }
 
 /// The first names of a list.
-fn some_of(names: &[String]) -> String {
+fn some_of<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    let mut names = names.into_iter();
     let shown: Vec<_> = names
-        .iter()
+        .by_ref()
         .take(NAMES_MAX)
         .map(|name| format!("{name:?}"))
         .collect();
-    match names.len() - shown.len() {
+    match names.count() {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     }

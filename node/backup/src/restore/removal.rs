@@ -4,24 +4,23 @@ use serde_json::{Value as Json, json};
 use snakepit_report::format::{counted, time, without_fraction};
 use snakepit_report::{Notes, tell};
 use snakepit_storage::removal::Scope;
-use snakepit_storage::restore::{Restored, Rewrite};
+use snakepit_storage::restore::{KeptJobs, Restored, Rewrite};
 
 use super::some_of;
 
 /// The kinds of values that no removal touches.
 const SURVIVORS: [&str; 8] = [
     "the whole history of sessions that had not ended before the cut, including overwritten and deleted values",
-    "jobs without a session, and runs of schedules, until their jobs: or schedules: session is deleted",
+    "jobs without a session and runs of schedules, for seven days after their end and while a kept job may need them",
     "copies in forks, and in other sessions' variables, jobs, journals and call records",
-    "stored responses of calls without a session that had an idempotency key, with their arguments",
+    "stored responses of calls without a session that had an idempotency key, with their arguments, for seven days",
     "global programs that had not ended before the cut, with their earlier versions",
     "all versions of pool settings, including env and schedules",
     "all release bundles",
     "the names of users, subjects and nodes, and the reasons for pauses and rollouts",
 ];
 /// What also survives if only some sessions are removed.
-const OTHER_SESSIONS: &str =
-    "all other sessions, calls without a session, and global programs, even if they have ended";
+const OTHER_SESSIONS: &str = "all other sessions, jobs and calls without a session, and global programs, even if they have ended";
 
 /// What a restore has removed and kept, for people and for programs.
 pub struct RemovalReport<'a> {
@@ -83,11 +82,21 @@ impl<'a> RemovalReport<'a> {
         let of_sessions = |count| format!("of {}", counted(count, "session"));
         lines.extend(items(&[
             (removed.session_events, &of_sessions(removed.sessions)),
+            (
+                removed.job_events,
+                &format!("of {}", counted(removed.jobs, "finished job")),
+            ),
             (removed.call_batches, "with batches of call records"),
             (removed.call_events, "of calls without a session"),
             (removed.program_events, "of global programs"),
             (removed.archive_events, "about archived segments"),
         ]));
+        if removed.trimmed_calls > 0 {
+            let calls = counted(removed.trimmed_calls, "call record");
+            lines.push(format!(
+                "  and {calls} from batches that keep their other calls"
+            ));
+        }
         let (sessions, calls) = match self.scope.sessions.is_empty() {
             true => (
                 " that had not ended",
@@ -111,6 +120,7 @@ impl<'a> RemovalReport<'a> {
             lines.push(format!("kept, although from before {cut}:"));
             lines.extend(old);
         }
+        lines.extend(kept_jobs(&kept.finished_jobs));
         if self.scope.sessions.is_empty() && !kept.largest_sessions.is_empty() {
             let largest = kept.largest_sessions.iter();
             let largest =
@@ -197,6 +207,38 @@ impl<'a> RemovalReport<'a> {
             "warning: the source, old backups, the old archive and earlier exports still have the removed events\nhint: back up to a new directory, have `snakepit log verify --rewrite-of SOURCE` checked and a new checkpoint taken, and then delete them; earlier checkpoints don't match the new log"
         );
     }
+}
+
+/// A line for each reason that has kept finished jobs.
+fn kept_jobs(jobs: &KeptJobs) -> Vec<String> {
+    let kept = |count| {
+        format!(
+            "kept {} without a session or of schedules",
+            counted(count, "finished job")
+        )
+    };
+    let recent = format!(
+        "{}, for ending within the last seven days",
+        kept(jobs.recent)
+    );
+    let mut lines = Vec::from_iter((jobs.recent > 0).then_some(recent));
+    for (ids, reason) in [
+        (&jobs.linked, "for being linked to a job that stays"),
+        (&jobs.consumed_signals, "for having consumed a signal"),
+        (
+            &jobs.rate_limited,
+            "for counting towards a rate limit at the cut",
+        ),
+    ] {
+        if !ids.is_empty() {
+            lines.push(format!(
+                "{}, {reason}: {}",
+                kept(ids.len() as u64),
+                some_of(ids)
+            ));
+        }
+    }
+    lines
 }
 
 /// A line for each kind that has events.

@@ -11,7 +11,7 @@ use super::values::{Decoder, Values, add_field, displayed_value, exported_value,
 
 /// Messages that have got more fields since their first release, and the number of the first such field. These fields appear
 /// only if the bytes have them, so that old events keep the JSON that signed exports have.
-const ADDED_FIELDS: [(&str, u32); 11] = [
+const ADDED_FIELDS: [(&str, u32); 13] = [
     ("UserPut", 5),
     ("ClusterRestored", 4),
     ("ListChanged", 11),
@@ -23,6 +23,8 @@ const ADDED_FIELDS: [(&str, u32); 11] = [
     ("JobStepStored", 6),
     ("JobEntryRecorded", 17),
     ("OutageEnded", 1),
+    ("Removal", 9),
+    ("EventRemoved", 1),
 ];
 
 fn first_added(message: &str) -> u32 {

@@ -71,7 +71,8 @@ impl Life {
     pub fn new(seed: u64) -> Self {
         Self {
             random: StdRng::seed_from_u64(seed),
-            now_ms: 1_000_000,
+            // Responses that are older than a week would be removed.
+            now_ms: super::now_ms() - 86_400_000,
         }
     }
 
@@ -342,7 +343,7 @@ impl Life {
     }
 }
 
-fn changes(session_id: &str) -> CommitJobs {
+pub fn changes(session_id: &str) -> CommitJobs {
     let commit = Commit {
         session_id: session_id.into(),
         ..Commit::default()

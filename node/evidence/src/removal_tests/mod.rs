@@ -1,6 +1,8 @@
 //! The laws of removing history, on generated lives, against an ordinary restore of the same source. They are in this crate
 //! because it has both the restore and the verifier. `SNAKEPIT_SEED` and `SNAKEPIT_ROUNDS` select other lives.
 
+mod job_life;
+mod jobs;
 mod life;
 mod places;
 mod rules;
@@ -12,7 +14,7 @@ use rand::RngExt as _;
 use snakepit_machine::{Event, Payload, REMOVALS_SINCE, RowsExt as _};
 use snakepit_proto::events::encode;
 use snakepit_storage::Identity;
-use snakepit_storage::removal::{Scope, removed_event};
+use snakepit_storage::removal::{CUT_AGE_MIN_MS, Scope, removed_event};
 use snakepit_storage::restore::RestoreOptions;
 
 use self::life::{Life, apply, archive};
@@ -25,13 +27,21 @@ struct Case {
     scope: Scope,
 }
 
-/// For each seed, a case for a policy and one for an incident.
-fn cases() -> impl Iterator<Item = Case> {
+fn now_ms() -> u64 {
+    Scope::of_sessions(BTreeSet::new()).before_ms + CUT_AGE_MIN_MS
+}
+
+/// An odd and an even seed for each round.
+fn seeds() -> impl Iterator<Item = u64> {
     let number = |name| std::env::var(name).ok().and_then(|it| it.parse().ok());
     let first: u64 = number("SNAKEPIT_SEED").unwrap_or(1);
     let seeds = (0..2 * number("SNAKEPIT_ROUNDS").unwrap_or(1)).map(move |n| first.wrapping_add(n));
-    seeds.map(|seed| {
-        println!("SNAKEPIT_SEED={seed}");
+    seeds.inspect(|seed| println!("SNAKEPIT_SEED={seed}"))
+}
+
+/// Cases for a policy and for an incident, in turn.
+fn cases() -> impl Iterator<Item = Case> {
+    seeds().map(|seed| {
         let (mut life, ancestor) = (Life::new(seed), Place::new_node());
         ancestor.run(|state| {
             life.run(state, 150);

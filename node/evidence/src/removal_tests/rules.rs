@@ -8,7 +8,7 @@ use snakepit_machine::*;
 use snakepit_storage::backup::{BackupRun, Events, Folder, Original, Run, Takeover};
 use snakepit_storage::codec::payload;
 use snakepit_storage::file_store::local;
-use snakepit_storage::removal::Scope;
+use snakepit_storage::removal::{Scope, removed_event};
 use snakepit_storage::{EntryId, LogEntry, LogStorage as _, LogStore, StateStore};
 
 use super::is_removed;
@@ -46,15 +46,16 @@ fn call(call_id: &str, of_session: &str, idempotency_key: &str) -> Body {
     })
 }
 
-fn batch(session_id: &str) -> Body {
-    let calls = vec![CallRecord {
-        call_id: "recorded".into(),
-        session_id: session_id.into(),
+/// A batch with a call in each of these sessions, which spaces separate.
+fn batch(session_ids: &str) -> Body {
+    let calls = Vec::from_iter(session_ids.split(' ').map(|id| CallRecord {
+        call_id: format!("in-{id}"),
+        session_id: id.into(),
         tool: "t".into(),
         outcome: "ok".into(),
         started_ms: CUT_MS - 1,
         ..CallRecord::default()
-    }];
+    }));
     Body::RecordCalls(RecordCalls { calls })
 }
 
@@ -95,7 +96,7 @@ async fn each_rule_removes_only_what_has_certainly_ended() {
         (call("of-successor", "gone", ""), false, false),
         (call("of-live", "live", ""), false, false),
         (call("plain", "", ""), true, false),
-        (call("keyed", "", "key"), false, false),
+        (call("keyed-long-ago", "", "key"), true, false),
         (call("straddles", "", ""), false, false),
         (put_program(), true, false),
         (
@@ -150,6 +151,76 @@ async fn each_rule_removes_only_what_has_certainly_ended() {
 }
 
 #[tokio::test]
+async fn a_batch_keeps_its_other_calls_unless_the_record_is_of_the_first_rules() {
+    let old = Place::new_node();
+    let sessions = ["ann", "bob"].map(|id| create(id, TTL_MS, ""));
+    let rest = [batch("bob ann  ann bob"), delete("ann")];
+    old.run(|state| accept(state, 1_000, sessions.into_iter().chain(rest)));
+    let (new, restored) = old.restore(None, scope(&["ann"])).unwrap();
+    let Payload::CallsRecorded(kept) = new.events().remove(2).payload else {
+        panic!("the batch is gone");
+    };
+    let sessions = Vec::from_iter(kept.calls.iter().map(|call| &*call.session_id));
+    assert_eq!(sessions, ["bob", "", "bob"]);
+    assert_eq!(restored.rewrite.unwrap().removed.trimmed_calls, 2);
+
+    let (trimmed, whole) = (new.log().remove(2), old.log().remove(2));
+    let removed = removed_event(&old.events()[2]);
+    for (bytes, (rules, events, calls), fault) in [
+        (&trimmed, (1, 2, 2), ""),
+        (&removed, (0, 3, 0), ""),
+        (&removed, (1, 3, 0), "was removed, although"),
+        (&whole, (1, 2, 0), "was kept, although"),
+        (&trimmed, (0, 2, 2), "was altered"),
+        (&trimmed, (1, 2, 0), "taken out of batches"),
+        (&trimmed, (2, 2, 2), "a later release"),
+    ] {
+        let (mut log, mut history, mut event) = (new.log(), new.history(), new.events().remove(4));
+        let record = &mut history.removals[0];
+        (record.rules, record.events, record.calls) = (rules, events, calls);
+        if let Payload::ClusterRestored(body) = &mut event.payload {
+            body.removals.clone_from(&history.removals);
+        }
+        (log[2], log[4]) = (bytes.clone(), snakepit_proto::events::encode(event));
+        let found = Place::backup(&log, &history).verify(Some(&old)).await.err();
+        let found = found.unwrap_or_default();
+        assert!(
+            found.contains(fault) && found.is_empty() == fault.is_empty(),
+            "{fault}: {found}"
+        );
+    }
+}
+
+#[test]
+fn the_report_names_every_copy() {
+    let fork = |number| {
+        Body::ImportSession(ImportSession {
+            session_id: format!("fork-{number}"),
+            ttl_ms: TTL_MS,
+            imported_from: "gone@1".into(),
+            metadata: Default::default(),
+            config: Default::default(),
+            subject: String::new(),
+            variables: Default::default(),
+            programs: Default::default(),
+        })
+    };
+    let old = Place::new_node();
+    old.run(|state| {
+        accept(state, 1_000, [create("gone", TTL_MS, ""), delete("gone")]);
+        accept(state, 1_000, (0..50).map(fork));
+        accept(
+            state,
+            1_000,
+            (0..23).map(|number| delete(&format!("fork-{number}"))),
+        );
+    });
+    let restored = old.restore(None, scope(&["gone"])).unwrap().1;
+    let kept = restored.rewrite.unwrap().kept;
+    assert_eq!((kept.forks.len(), kept.ended_forks.len()), (27, 23));
+}
+
+#[tokio::test]
 async fn a_log_with_nothing_to_remove_keeps_its_hashes() {
     let old = Place::new_node();
     old.run(|state| {
@@ -170,7 +241,7 @@ async fn a_log_with_nothing_to_remove_keeps_its_hashes() {
 
 #[test]
 fn a_busy_cluster_passes_the_comparison_and_frees_forgotten_keys() {
-    let (old, mut now_ms) = (Place::new_node(), 1_000);
+    let (old, mut now_ms) = (Place::new_node(), super::now_ms() - 4 * REQUESTS_KEPT_MS);
     old.run(|state| {
         accept(state, now_ms, [call("forgotten", "", "key")]);
         // Each round begins an epoch of stored answers, which the removal shifts.
@@ -417,7 +488,7 @@ async fn a_call_that_outlives_its_session_is_removed_or_named() {
         let (new, restored) = old.restore(None, scope(sessions)).unwrap();
         assert_eq!(new.events().iter().position(|it| !is_removed(it)), Some(7));
         assert_eq!(
-            restored.rewrite.unwrap().kept.sessions_with_late_calls,
+            Vec::from_iter(restored.rewrite.unwrap().kept.sessions_with_late_calls),
             ["reused"]
         );
         new.verify(Some(&old)).await.unwrap();

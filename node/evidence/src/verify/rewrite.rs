@@ -13,7 +13,9 @@ use snakepit_report::format::counted;
 use snakepit_report::notes::Progress;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::file_store::Opener;
-use snakepit_storage::removal::{CUT_AGE_MIN_MS, Fate, Plan, Scope, removed_event};
+use snakepit_storage::removal::{
+    CUT_AGE_MIN_MS, Fate, Plan, Rules, Scope, is_removed, removed_event,
+};
 use snakepit_storage::restore::{
     FirstNode, Purpose, RestoreOptions, RestoreSource, StoppedNodes, restore,
 };
@@ -159,9 +161,13 @@ fn other_removals() -> Error {
 async fn check_record(new: &LogSource, removals: &[Removal]) -> Result<u64> {
     let record = &removals[removals.len() - 1];
     let latest_cut_ms = Scope::of_sessions(BTreeSet::new()).before_ms;
-    if record.before_ms > latest_cut_ms.min(record.time_ms.saturating_sub(CUT_AGE_MIN_MS)) {
+    // A later time would excuse the removal of recent jobs. The allowance is for clocks that differ.
+    let is_in_future = record.rules > 0 && record.time_ms > latest_cut_ms + 2 * CUT_AGE_MIN_MS;
+    if is_in_future
+        || record.before_ms > latest_cut_ms.min(record.time_ms.saturating_sub(CUT_AGE_MIN_MS))
+    {
         return Err(
-            failed!("the recorded cut is too close to the removal, or to the present")
+            failed!("the recorded cut is too close to the removal or to the present, or the removal is in the future")
                 .hint("check the clock of this machine"),
         );
     }
@@ -314,7 +320,11 @@ impl Logs<'_> {
     }
 
     async fn plan(&mut self, scope: Scope, replay: &Replay) -> Result<Plan> {
-        let (mut plan, mut old) = (Plan::new(scope), self.events(self.old)?);
+        let rules = Rules::of(self.record).ok_or_else(|| {
+            failed!("the removal follows the rules of a later release")
+                .hint("verify it with that release")
+        })?;
+        let (mut plan, mut old) = (Plan::new(scope, rules), self.events(self.old)?);
         for position in 1..=self.record.old_size {
             let event = decode(&next(&mut old, position).await?)?;
             plan.observe(&event, replay.rows()).map_err(Error::failed)?;
@@ -322,12 +332,14 @@ impl Logs<'_> {
                 .events("searched", position, self.record.old_size);
         }
         drain(old).await?;
+        plan.finish().map_err(Error::failed)?;
         Ok(plan)
     }
 
     /// Returns the root of the new log's events, including the record.
     async fn compare(&mut self, plan: &Plan) -> Result<[u8; 32]> {
-        let (record, mut chain, mut removed) = (self.record, Replay::new(), 0);
+        let (record, mut chain) = (self.record, Replay::new());
+        let (mut removed, mut calls) = (0, 0);
         let (mut old, mut new) = (self.events(self.old)?, self.events(self.new)?);
         let mut extend = |stored| {
             chain
@@ -340,13 +352,17 @@ impl Logs<'_> {
                 next(&mut new, position).await?,
             );
             let event = decode(&before)?;
-            let must_go = matches!(plan.fate(&event).map_err(Error::failed)?, Fate::Removed(_));
-            let problem = match (after.bytes == before.bytes, must_go) {
-                (true, false) => None,
-                (true, true) => Some("was kept, although the recorded removal covers it"),
-                (false, _) if after.bytes != removed_event(&event) => Some("was altered"),
-                (false, true) => None,
-                (false, false) => Some("was removed, although the rules keep it"),
+            let fate = plan.fate(&event).map_err(Error::failed)?;
+            let replacement = plan.replacement(&event, fate).map_err(Error::failed)?;
+            let problem = match replacement.as_ref().unwrap_or(&before.bytes) {
+                expected if *expected == after.bytes => None,
+                _ if after.bytes == before.bytes => {
+                    Some("was kept, although the recorded removal covers it")
+                }
+                _ if is_removed(&after.bytes) && !matches!(fate, Fate::Removed(_)) => {
+                    Some("was removed, although the rules keep it")
+                }
+                _ => Some("was altered"),
             };
             if let Some(problem) = problem {
                 return Err(failed!(
@@ -354,7 +370,11 @@ impl Logs<'_> {
                     event.payload.name()
                 ));
             }
-            removed += u64::from(must_go);
+            match fate {
+                Fate::Removed(_) => removed += 1,
+                Fate::Trimmed(count) => calls += count,
+                _ => {}
+            }
             extend(after)?;
             self.progress.events("compared", position, record.old_size);
         }
@@ -364,6 +384,12 @@ impl Logs<'_> {
                 record.events,
                 record.position,
                 plan.cut()
+            ));
+        }
+        if calls != record.calls {
+            return Err(failed!(
+                "the record has {} call records that were taken out of batches, but there are {calls}",
+                record.calls
             ));
         }
         extend(next(&mut new, record.old_size + 1).await?)?;

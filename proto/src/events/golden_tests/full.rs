@@ -240,11 +240,12 @@ pub(super) fn log() -> Vec<(String, Event)> {
     add_downtime(&mut log);
     add_token_lifetime(&mut log);
     add_job_marks(&mut log);
+    add_job_removal(&mut log);
     log.events
 }
 
 fn add_removal(log: &mut Log) {
-    log.add("", "", Payload::EventRemoved(stored::EventRemoved {}), None);
+    log.add("", "", Payload::EventRemoved(Default::default()), None);
     let removal = stored::Removal {
         before_ms: 1_600_000_000_000,
         position: 5,
@@ -254,6 +255,7 @@ fn add_removal(log: &mut Log) {
         old_root: "4e".repeat(32),
         former_ids: vec!["0a1b".into()],
         time_ms: 1_700_000_000_000,
+        ..Default::default()
     };
     let restored = Payload::ClusterRestored(stored::ClusterRestored {
         source: "c-1".into(),
@@ -266,6 +268,23 @@ fn add_removal(log: &mut Log) {
         removals: vec![removal],
     });
     log.add("", "rewritten", restored, None);
+}
+
+fn add_job_removal(log: &mut Log) {
+    let removed = stored::EventRemoved {
+        stored_answer: true,
+        ended_job: true,
+    };
+    log.add("u", "job", Payload::EventRemoved(removed), None);
+    let earlier = log
+        .events
+        .iter()
+        .find(|(name, _)| name == "ClusterRestored-rewritten");
+    let Payload::ClusterRestored(mut restored) = earlier.unwrap().1.payload.clone() else {
+        panic!("the log has no rewrite");
+    };
+    (restored.removals[0].rules, restored.removals[0].calls) = (1, 3);
+    log.add("", "rules", Payload::ClusterRestored(restored), None);
 }
 
 fn add_downtime(log: &mut Log) {

@@ -220,6 +220,12 @@ _ADDED: Final = {
     "JobStepStored": ("variable", "by", "event"),
     "JobEntryRecorded": ("exclude_submitter", "consumes_signal"),
     "OutageEnded": ("grace_max_ms", "downtime_ms"),
+    "EventRemoved": ("stored_answer", "ended_job"),
+}
+# The same for the items of a list, with the list's name.
+_ADDED_TO_ITEMS: Final = {
+    "CallsRecorded": ("calls", ("code",)),
+    "ClusterRestored": ("removals", ("rules", "calls")),
 }
 
 
@@ -228,10 +234,13 @@ def _change(name: str, table: Table, payload: Fields) -> dict[str, object]:
     for field in _ADDED.get(name, ()):
         if not payload[field]:
             del change[field]
-    if name == "CallsRecorded":
-        for call in cast("list[dict[str, object]]", change["calls"]):
-            if not call["code"]:
-                del call["code"]
+    if name in _ADDED_TO_ITEMS:
+        items, added = _ADDED_TO_ITEMS[name]
+        shown = cast("list[dict[str, object]]", change.get(items, ()))
+        for item, shown_item in zip(payload[items], shown, strict=True):
+            for field in added:
+                if not item[field]:
+                    del shown_item[field]
     return change
 
 

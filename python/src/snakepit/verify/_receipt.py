@@ -144,6 +144,8 @@ def _check_events(file: BinaryIO, statement: Statement, on_event: Callable[[Even
     count = position = revision = 0
     codes = set()
     newer = None
+    # The statement is signed, so its records need no event.
+    coverage = _removals.Coverage(statement.removals, statement.size)
     while line := file.readline(LINE_BYTES_MAX):
         count += 1
         fields = _object(line, f"line {count + 1}")
@@ -162,6 +164,8 @@ def _check_events(file: BinaryIO, statement: Statement, on_event: Callable[[Even
         revision = 1 if event["event"] == "SessionCreated" else revision + 1
         if int(event["revision"]) != revision:
             raise Fault(f"revision {revision} of the session is missing before it", position=position)
+        if event["event"] == "EventRemoved":
+            coverage.add_removed(position)
         parts = [event["cause"], event["change"], *event["change"].get("calls", ())]
         codes |= {part["code"] for part in parts if part.get("code")}
         if on_event is not None:

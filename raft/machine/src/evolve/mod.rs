@@ -28,7 +28,7 @@ use std::sync::Arc;
 use crate::rows::wrong_type;
 use crate::{
     Event, HeadRow, Lifetime as _, Payload, Row, RowKey, RowsError, RowsExt as _, RowsMut,
-    SessionRow, Value, VariableRow,
+    SessionRow, Value, VariableRow, stored,
 };
 
 /// Apply one event to the rows.
@@ -110,7 +110,7 @@ fn apply(mut fold: Fold<'_>) -> Result<(), RowsError> {
         Payload::UserPut(body) => user::put(&mut fold, body)?,
         Payload::UserRemoved(body) => user::removed(&mut fold, &body.name)?,
         Payload::ClusterRestored(body) => log::restored(&mut fold, body),
-        Payload::EventRemoved(_) => {}
+        Payload::EventRemoved(body) => removed(&mut fold, *body)?,
         Payload::JobSubmitted(body) => job::change(&mut fold, |jobs| jobs.submitted(body))?,
         Payload::JobDue(body) => job::change(&mut fold, |jobs| jobs.due(body))?,
         Payload::JobStarted(body) => job::change(&mut fold, |jobs| jobs.started(body))?,
@@ -127,6 +127,23 @@ fn apply(mut fold: Fold<'_>) -> Result<(), RowsError> {
     requests::keep(&mut fold)?;
     fold.end();
     Ok(())
+}
+
+/// In a session that stays, a removed event changes the counters and the deadline as the original did.
+fn removed(fold: &mut Fold<'_>, body: stored::EventRemoved) -> Result<(), RowsError> {
+    if fold.event.session_id.is_empty() {
+        return Ok(());
+    }
+    if body.ended_job {
+        job::change(fold, |jobs| {
+            jobs.count_ended();
+            Ok(())
+        })?;
+    }
+    if body.stored_answer {
+        requests::count_in_session(fold)?;
+    }
+    fold.record_use()
 }
 
 /// State while one event is applied. Nearly every event changes the rows of the cluster and of its session, so both are

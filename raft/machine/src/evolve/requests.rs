@@ -39,11 +39,17 @@ pub(super) fn keep(fold: &mut Fold<'_>) -> Result<(), RowsError> {
         fold.rows.keep("", epoch, &request_id, answer);
         return Ok(());
     }
-    let mut epochs = fold.session()?.answers;
-    let epoch = count_answer(fold.rows, &event.session_id, &mut epochs, event);
-    fold.session()?.answers = epochs;
+    let epoch = count_in_session(fold)?;
     fold.rows.keep(&event.session_id, epoch, request_id, answer);
     Ok(())
+}
+
+/// Count one more answer in the event's session, and return its epoch.
+pub(super) fn count_in_session(fold: &mut Fold<'_>) -> Result<u64, RowsError> {
+    let (event, mut epochs) = (fold.event, fold.session()?.answers);
+    let epoch = count_answer(fold.rows, &event.session_id, &mut epochs, event);
+    fold.session()?.answers = epochs;
+    Ok(epoch)
 }
 
 /// Delete the answer to the event's request, so that the request can be made again.

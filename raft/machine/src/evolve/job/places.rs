@@ -86,9 +86,9 @@ impl Jobs<'_> {
         Ok(())
     }
 
-    fn put_ended(&mut self, job: JobRow) {
+    /// Count one more ended job, which may begin an epoch.
+    pub(in crate::evolve) fn count_ended(&mut self) {
         let (session_id, now_ms) = (&self.event.session_id, self.event.time_ms);
-        self.summary.open = self.summary.open.saturating_sub(1);
         let epochs = &mut self.summary.ended;
         let is_old =
             epochs.count > 0 && now_ms.saturating_sub(epochs.began_ms) > ENDED_JOBS_KEPT_MS;
@@ -106,10 +106,15 @@ impl Jobs<'_> {
             epochs.began_ms = now_ms;
         }
         epochs.count += 1;
-        let name = job.name.clone();
+    }
+
+    fn put_ended(&mut self, job: JobRow) {
+        self.summary.open = self.summary.open.saturating_sub(1);
+        self.count_ended();
+        let (session_id, name) = (&self.event.session_id, job.name.clone());
         self.rows
             .delete(RowKey::Job(session_id.clone(), name.clone()));
-        let key = RowKey::EndedJob(session_id.clone(), epochs.epoch, name);
+        let key = RowKey::EndedJob(session_id.clone(), self.summary.ended.epoch, name);
         self.rows.put(key, Row::Job(Arc::new(job)));
     }
 }

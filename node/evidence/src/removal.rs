@@ -43,8 +43,12 @@ pub fn describe(removal: &Removal) -> String {
         0 => String::new(),
         count => format!(" for {}", counted(count, "session id")),
     };
+    let calls = match removal.calls {
+        0 => String::new(),
+        count => format!(", and {} from other events", counted(count, "call record")),
+    };
     format!(
-        "history before {} was removed{scope} on {}: {} of {}",
+        "history before {} was removed{scope} on {}: {} of {}{calls}",
         date(removal.before_ms),
         date(removal.time_ms),
         removal.events,

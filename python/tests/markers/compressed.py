@@ -45,9 +45,10 @@ def _with_frames(data: bytes) -> Iterator[bytes]:
     yield data
     starts = [match.start() for match in _ZSTD_FRAME.finditer(data)]
     out = ctypes.create_string_buffer(_FRAME_BYTES_MAX if starts else 1)
+    copy = ctypes.create_string_buffer(data if starts else 1)
     for start in starts:
-        frame = data[start:]
-        if (size := _zstd().ZSTD_findFrameCompressedSize(frame, ctypes.c_size_t(len(frame)))) > 0:
+        frame = ctypes.byref(copy, start)
+        if (size := _zstd().ZSTD_findFrameCompressedSize(frame, ctypes.c_size_t(len(data) - start))) > 0:
             length = _zstd().ZSTD_decompress(out, ctypes.c_size_t(len(out)), frame, ctypes.c_size_t(size))
             if length > 0:
                 yield from _with_frames(ctypes.string_at(out, length))

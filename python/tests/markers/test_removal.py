@@ -35,7 +35,7 @@ SURVIVORS = {
     "overwritten in a live session": "overwritten",
     "forked value": "fork",
     "result for another session": "journal",
-    "job without a session": "jobs:",
+    "job without a session": "jobs without a session",
     "stored response": "stored response",
     "live global program": "global program",
     "pool env": "env",
@@ -44,6 +44,8 @@ SURVIVORS = {
     "subject name": "subject",
     "user name": "user",
 }
+# --remove-before removes these survivors once they are a week old.
+WEEK_OLD = {"job without a session", "stored response"}
 ALL = {*OF_SESSION, *OLD, *SURVIVORS}
 
 
@@ -142,10 +144,12 @@ def test_each_marker_is_gone_or_its_kind_is_named(site):
     [old] = site.stop()
     assert in_files(ALL, site.folder / "old-backup") == in_files(ALL, site.folder / "old-archive") == ALL
 
-    for name, option, gone in [
-        ("incident", ["--remove-session", session.id, "--remove-session", "other"], OF_SESSION),
-        ("policy", ["--remove-before", "10min"], OF_SESSION | OLD),
+    for name, days, option, gone in [
+        ("incident", 0, ["--remove-session", session.id, "--remove-session", "other"], OF_SESSION),
+        ("policy", 0, ["--remove-before", "10min"], OF_SESSION | OLD),
+        ("later", 8, ["--remove-before", "10min"], OF_SESSION | OLD | WEEK_OLD),
     ]:
+        site.clock.advance(days * 86400)
         output = site.text("restore", "old-backup", *option, "--dry-run")
         assert [kind for kind, text in SURVIVORS.items() if text not in output] == []
         assert "rotate" in output

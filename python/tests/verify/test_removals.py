@@ -53,6 +53,7 @@ def test_every_range_states_the_removal(
         ([REMOVED, KEPT, REWRITTEN, RESTORED], {}, 4, "does not repeat"),
         ([KEPT, KEPT, REWRITTEN], {"removals": None}, 3, "the manifest doesn't have"),
         ([KEPT, KEPT, REWRITTEN], {"removals": [RECORD | {"events": 2}]}, 3, "the manifest doesn't have"),
+        ([KEPT, KEPT, REWRITTEN], {"removals": [RECORD | {"calls": 2}]}, 3, "the manifest doesn't have"),
         ([KEPT], {"removals": [RECORD | {"events": -1}]}, None, "not the record of a removal"),
         ([KEPT], {"removals": {}}, None, "not a list of records"),
         ([KEPT], {"format": "snakepit-export/7"}, None, "unknown field"),

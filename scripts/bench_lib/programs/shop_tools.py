@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from snakepit import Session, sleep, step, tool, workflow
 
 MONTH_S = 30 * 86400
@@ -23,6 +25,14 @@ def order(session: Session, fate: str) -> None:
         sleep(MONTH_S)
     if fate == "asks":
         session.ask("Ship it?", by="*", timeout_s=MONTH_S)
+
+
+@tool
+def mail(to: str, outbox: str = "") -> None:
+    """Stand for a job without a session. Each run adds a line to the outbox, if there is one."""
+    if outbox:
+        with Path(outbox).open("a") as file:
+            file.write(f"{to}\n")
 
 
 @tool

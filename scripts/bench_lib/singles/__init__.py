@@ -23,7 +23,7 @@ MODULES = {
     "overload": "the successful calls of a real model at up to five times its capacity, beside FastAPI",
     "deploy": "the time of a code-only deploy and of a rollback, on three nodes",
     "deploy_check": "the time and memory of a deploy's check of many open workflows",
-    "removal": "a restore that removes 90% of a shop's orders, beside an ordinary one",
+    "removal": "a restore that removes 90% of a shop's orders, or finished jobs, beside an ordinary one",
     "round_trips": "the network round trips of a job; needs root",
     "sessions": "listings, memory and a restart with a million sessions",
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",

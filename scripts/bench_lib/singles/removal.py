@@ -1,14 +1,17 @@
 """Measure a restore that removes history, beside an ordinary restore of the same directories.
 
 Each order has a session, a workflow with one step, and 256 random bytes. 90% of the sessions are deleted.
-The shop runs on three nodes whose clocks are a day behind, so its history is old enough at once. That needs
-a C compiler. Times and memory are the medians of the rounds, and sizes are those of one node.
+The second case has finished jobs without a session, each with a marker and 256 random bytes, and one open
+job for every 40. It fails if a file of the new nodes has the marker, or an open job doesn't run exactly once.
+Both run on three nodes whose clocks are behind, so their history is old enough at once. That needs a C
+compiler. Times and memory are the medians of the rounds, and sizes are those of one node.
 """
 
 from __future__ import annotations
 
 import argparse
 import base64
+import importlib
 import json
 import multiprocessing
 import os
@@ -17,11 +20,13 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Sequence
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
+from types import ModuleType
+from typing import Any
 
 from snakepit import LocalCluster, connect
 
@@ -34,18 +39,38 @@ from bench_lib.systems.talk import SCRIPTS
 
 REMOVAL = ("--remove-before", "1h")
 DAY_MS = 86_400_000
+# Finished jobs stay for seven days, whatever the cut.
+DAYS_BEHIND = 8
+FINISHED_PER_OPEN = 40
+
+
+def in_child(function: Callable[..., Any], *arguments: object) -> Any:
+    """Call a function in another process. A child's peak memory starts at ours, so we must stay small."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        return pool.submit(function, *arguments).result()
+
+
+def markers() -> ModuleType:
+    """Return the tests' module for markers that can be found in compressed files."""
+    sys.path.append(str(SCRIPTS.parent / "python"))
+    return importlib.import_module("tests.markers.compressed")
+
+
+def marked_jobs(*folders: Path) -> set[str]:
+    """Return the kinds of jobs, finished or open, whose markers are in any decompressed file."""
+    return set(markers().in_files(("finished", "open"), *folders))
 
 
 def clock_behind(folder: Path) -> dict[str, str]:
-    """Return the variables with which a process's clock is a day behind."""
+    """Return the variables with which a process's clock is behind."""
     library, fields = folder / "faults.so", folder / "faults"
     source = SCRIPTS.parent / "cluster-tests/src/faults.c"
     subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-o", library, source], check=True)  # noqa: S607
-    fields.write_bytes(struct.pack("=q56x", -DAY_MS))
+    fields.write_bytes(struct.pack("=q56x", -DAYS_BEHIND * DAY_MS))
     return {"LD_PRELOAD": str(library), "SNAKEPIT_FAULTS": str(fields), "SNAKEPIT_SYNCED": os.devnull}
 
 
-def place_orders(endpoints: Sequence[str], count: int) -> None:
+def place_orders(endpoints: Sequence[str], count: int, _folder: Path) -> None:
     """Place the orders, and delete nine of ten when they have finished."""
 
     def place(number: int) -> None:
@@ -60,21 +85,28 @@ def place_orders(endpoints: Sequence[str], count: int) -> None:
             list(threads.map(place, range(start, min(count, start + BATCH))))
 
 
-def build_shop(binary: str, folder: Path, orders: int) -> None:
-    """Leave a stopped cluster in `old`, and its backup. One node takes the orders, which is quicker."""
-    environment = clock_behind(folder) | {"SNAKEPIT_LIMITS__SESSIONS_MAX": str(max(100_000, orders))}
+def send_mail(endpoints: Sequence[str], count: int, folder: Path) -> None:
+    """Finish jobs without a session, and leave delayed ones between them."""
+    finished, pending = map(markers().mark, ("finished", "open"))
+
+    def send(number: int) -> None:
+        client.submit("mail", to=finished + base64.b64encode(os.urandom(192)).decode()).result(TIMEOUT_S)
+        if number % FINISHED_PER_OPEN == 0:
+            client.submit("mail", to=f"{pending}-{number}", outbox=str(folder / "outbox"), delay_s=86400)
+
+    with connect(endpoints, timeout_s=TIMEOUT_S) as client, ThreadPoolExecutor(32) as threads:
+        for start in range(0, count, BATCH):
+            list(threads.map(send, range(start, min(count, start + BATCH))))
+
+
+def build_shop(binary: str, folder: Path, fill: Callable[..., None], count: int) -> None:
+    """Leave a stopped cluster in `old`, and its backup. One node takes the work, which is quicker."""
+    environment = clock_behind(folder) | {"SNAKEPIT_LIMITS__SESSIONS_MAX": str(max(100_000, count))}
     pool = {"adapter": "bench_lib.programs.shop_tools", "cwd": str(SCRIPTS), "python": sys.executable}
     with LocalCluster(1, binary=binary, dir=folder / "old", environment=environment) as cluster:
         with cluster.connect(timeout_s=TIMEOUT_S) as client:
             client.put_pool("shop", {**PROJECT, **pool, "size": 1})
-        # A child's peak memory starts at that of its parent, so this process must stay small.
-        buyer = multiprocessing.get_context("spawn").Process(
-            target=place_orders, args=(cluster.endpoints, orders)
-        )
-        buyer.start()
-        buyer.join()
-        if buyer.exitcode:
-            raise SystemExit("error: some orders have failed")
+        in_child(fill, cluster.endpoints, count, folder)
         run(binary, cluster, "backup", str(folder / "old-backup"))
         add: list[str | Path] = [
             binary,
@@ -88,6 +120,11 @@ def build_shop(binary: str, folder: Path, orders: int) -> None:
             "10m",
         ]
         subprocess.run(add, env=os.environ | environment, check=True, capture_output=True)
+
+
+def output_of(binary: str, *words: str | Path) -> bytes:
+    """Run a command, and return its JSON."""
+    return subprocess.run([binary, *words, "-o", "json"], check=True, capture_output=True).stdout
 
 
 def restore(binary: str, folder: Path, target: Path, options: Sequence[str]) -> tuple[float, float]:
@@ -113,11 +150,11 @@ def restore(binary: str, folder: Path, target: Path, options: Sequence[str]) -> 
     return time.perf_counter() - began, usage.ru_maxrss * 1024 / 10**6
 
 
-def outage(binary: str, folder: Path) -> dict[str, str]:
+def outage(binary: str, folder: Path, _orders: int) -> dict[str, str]:
     """Follow the manual's procedure for one machine, and back up the result."""
 
     def command(*words: str | Path) -> bytes:
-        return subprocess.run([binary, *words, "-o", "json"], check=True, capture_output=True).stdout
+        return output_of(binary, *words)
 
     def cluster(verb: str, name: str, *words: str | Path) -> bytes:
         return command("cluster", verb, "--dir", folder / name, *words)
@@ -142,17 +179,50 @@ def outage(binary: str, folder: Path) -> dict[str, str]:
     }
 
 
+def finish_jobs(binary: str, folder: Path, finished: int) -> dict[str, str]:
+    """Start three new nodes, let the open jobs finish, and search the files. Exit if a check fails."""
+    new, numbers = folder / "new", range(0, finished, FINISHED_PER_OPEN)
+    try:
+        source: list[str | Path] = ["--from", folder / "old", *REMOVAL]
+        started = output_of(binary, "cluster", "up", "--dir", new, *source, "--detach", "--wait", "10m")
+        endpoints = json.loads(started)["endpoints"]
+        with connect(endpoints, timeout_s=TIMEOUT_S) as client:
+            jobs = [client.job(job.id) for job in client.jobs()]
+            client.resume_jobs()
+            for job in jobs:
+                job.result(TIMEOUT_S)
+        output_of(binary, "backup", folder / "new-backup", "--endpoints", endpoints)
+    finally:
+        subprocess.run([binary, "cluster", "down", "--dir", new], check=False, capture_output=True)
+    runs = sorted(int(line.rpartition("-")[2]) for line in (folder / "outbox").read_text().split())
+    if len(jobs) != len(numbers) or runs != list(numbers):
+        raise SystemExit(f"error: of {len(numbers)} open jobs, {len(jobs)} were listed, and {len(runs)} ran")
+    # The ordinary restore shows that the search works.
+    found = [in_child(marked_jobs, *it) for it in ([folder / "ordinary"], [new, folder / "new-backup"])]
+    if found != [{"finished", "open"}, {"open"}]:
+        raise SystemExit(f"error: the files have markers of {found[0]} before, and of {found[1]} afterwards")
+    return {
+        "Backup, before and after": f"{size(folder / 'old-backup')}, {size(folder / 'new-backup')}",
+        "Open jobs that finished once": f"all {len(runs):,}",
+        "Finished jobs' markers in the new nodes' files": "none",
+    }
+
+
+# How each case fills the old cluster, and what it does after the timed restores.
+CASES = {"orders": (place_orders, outage), "jobs": (send_mail, finish_jobs)}
+
+
 def size(folder: Path) -> str:
     """Return the size of all files. Snapshots are hard links, and count once."""
     files = (file.stat() for file in folder.rglob("*") if file.is_file())
     return f"{sum({file.st_ino: file.st_size for file in files}.values()) / 10**6:.1f} MB"
 
 
-def measure(binary: str, orders: int, rounds: int) -> tuple[dict[str, str], float]:
+def measure(binary: str, case: str, count: int, rounds: int) -> tuple[dict[str, str], float]:
     """Return the cells of one column, and the rewrite's memory."""
     with TemporaryDirectory(prefix="snakepit-") as name:
-        folder = Path(name)
-        build_shop(binary, folder, orders)
+        folder, (fill, finish) = Path(name), CASES[case]
+        build_shop(binary, folder, fill, count)
         sides = {"ordinary": (), "rewritten": REMOVAL}
         runs = [[restore(binary, folder, folder / it, sides[it]) for it in sides] for _ in range(rounds)]
         (plain_s, plain_mb), (rewrite_s, rewrite_mb) = (
@@ -166,20 +236,28 @@ def measure(binary: str, orders: int, rounds: int) -> tuple[dict[str, str], floa
             "After an ordinary restore": size(folder / "ordinary"),
             "After the removal": size(folder / "rewritten"),
         }
-        return cells | outage(binary, folder), rewrite_mb
+        return cells | finish(binary, folder, count), rewrite_mb
 
 
-def main(parser: argparse.ArgumentParser) -> None:
-    """Measure each size, and print one table."""
-    add_binary(parser)
-    parser.add_argument("--orders", default="4000,40000", help="numbers of orders (4000,40000)")
-    parser.add_argument("--rounds", type=int, default=3, help="restores of each kind (3)")
-    options = parser.parse_args()
-    sizes = sorted(map(int, options.orders.split(",")))
-    binary = str(Path(options.binary).resolve())
-    results = [measure(binary, orders, options.rounds) for orders in sizes]
-    print("| |", " | ".join(f"{orders:,} orders" for orders in sizes), "|\n|---|" + "--:|" * len(sizes))
+def print_table(binary: str, case: str, sizes: Sequence[int], rounds: int) -> None:
+    """Measure each size of a case."""
+    results = [measure(binary, case, count, rounds) for count in sizes]
+    print("| |", " | ".join(f"{count:,} {case}" for count in sizes), "|\n|---|" + "--:|" * len(sizes))
     for row in results[0][0]:
         print(f"| {row} |", " | ".join(cells[row] for cells, _ in results), "|")
     ratios = (f"{memory_mb / results[0][1]:.1f}x" for _, memory_mb in results)
-    print(f"| Memory, against {sizes[0]:,} orders |", " | ".join(ratios), "|")
+    print(f"| Memory, against {sizes[0]:,} {case} |", " | ".join(ratios), "|\n", flush=True)
+
+
+def main(parser: argparse.ArgumentParser) -> None:
+    """Print one table for each case."""
+    add_binary(parser)
+    parser.add_argument("--case", choices=CASES, help="measure only this case")
+    parser.add_argument(
+        "--sizes", default="4000,40000", help="numbers of orders or finished jobs (4000,40000)"
+    )
+    parser.add_argument("--rounds", type=int, default=3, help="restores of each kind (3)")
+    options = parser.parse_args()
+    sizes = sorted(map(int, options.sizes.split(",")))
+    for case in [options.case] if options.case else CASES:
+        print_table(str(Path(options.binary).resolve()), case, sizes, options.rounds)

@@ -10,7 +10,6 @@ import re
 import sys
 from base64 import b64encode
 from collections.abc import Sequence
-from dataclasses import asdict
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn, TextIO
 
@@ -199,7 +198,7 @@ def _report(verified: Verified) -> dict[str, object]:
 
 
 def _removals_report(removals: Sequence[Removal]) -> dict[str, object]:
-    return {"removals": [asdict(removal) for removal in removals]} if removals else {}
+    return {"removals": [removal.as_json() for removal in removals]} if removals else {}
 
 
 def _lines(verified: Verified) -> list[tuple[str, str]]:

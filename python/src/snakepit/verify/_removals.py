@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import asdict, dataclass, fields
 from typing import Final
 
 from ._change import show_time
@@ -23,17 +23,26 @@ class Removal:
     old_size: int
     time_ms: int
     old_root: str
+    # Records omit these if they are 0.
+    rules: int = 0
+    calls: int = 0
+
+    def as_json(self) -> dict[str, object]:
+        """The fields as a record has them."""
+        return {name: value for name, value in asdict(self).items() if value or name not in _ABSENT}
 
     def describe(self) -> str:
         """What was removed, and which log it was removed from."""
         scope = f" of {self.named_sessions} named session(s)" if self.named_sessions else ""
+        calls = f" and {self.calls} call records" if self.calls else ""
         return (
-            f"{self.events} events{scope} from before {show_time(self.before_ms)}, on "
+            f"{self.events} events{calls}{scope} from before {show_time(self.before_ms)}, on "
             f"{show_time(self.time_ms)}; the old log had {self.old_size} events and the root {self.old_root}"
         )
 
 
 _NUMBERS: Final = tuple(field.name for field in fields(Removal) if field.name != "old_root")
+_ABSENT: Final[dict[str, Json]] = {"rules": b"0", "calls": b"0"}
 
 
 def read(records: Json, label: str) -> tuple[Removal, ...]:
@@ -44,7 +53,7 @@ def read(records: Json, label: str) -> tuple[Removal, ...]:
 
 
 def _read_one(record: Json, label: str) -> Removal:
-    known = record if isinstance(record, dict) else {}
+    known = _ABSENT | record if isinstance(record, dict) else {}
     numbers = {
         name: int(value)
         for name in _NUMBERS

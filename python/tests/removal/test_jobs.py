@@ -1,0 +1,71 @@
+"""Finished jobs without a session are removed, and the open ones beside them finish once."""
+
+from __future__ import annotations
+
+import pytest
+
+from snakepit import errors
+from tests.jobs.nodes import pool_of, state_at_end
+from tests.markers.compressed import in_files, mark
+from tests.removal import job_tools
+from tests.removal.job_tools import DAY_S
+from tests.removal.sites import Site
+from tests.removal.test_readers import get, verified
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import WAIT_S, wait_until
+
+pytestmark = needs_nodes
+
+GONE = {"finished", "failed", "workflow", "name", "response"}
+
+
+@pytest.mark.timeout(300)
+def test_finished_jobs_are_gone_and_open_ones_finish_once(site: Site) -> None:
+    outbox = site.folder / "outbox"
+    site.found("old")
+    with site.connect() as client:
+        client.put_pool(
+            "mail", pool_of(job_tools, 1) | {"concurrency": "thread", "slots": 4, "journal": "full"}
+        )
+        client.call_with("mail", {"to": mark("response")}, idempotency_key="once")
+        finished, delayed = [], []
+        for number in range(100):
+            finished.append(client.submit("mail", to=mark("finished")))
+            if number % 10 == 0:
+                delayed.append(client.submit("mail", to=str(number), outbox=str(outbox), delay_s=DAY_S).id)
+        finished.append(client.submit("campaign", to=mark("workflow"), job_name=mark("name")))
+        assert all(job.result(WAIT_S) for job in finished)
+        assert state_at_end(client.submit("bounce", to=mark("failed"))) == "failed"
+        sleeper = client.submit("campaign", to=mark("kept"), outbox=str(outbox), days=1)
+        wait_until(lambda: outbox.exists() and sleeper.status().state == "waiting")
+        wait_until(lambda: not list(client.jobs(state=["ready", "running"])))
+    [old] = site.stop()
+    assert in_files(GONE, old) == GONE
+    early = site.json("restore", old, "--remove-before", "10min", "--dry-run")["removal"]
+    assert (early["removed"]["jobs"], early["kept"]["finished_jobs"]["recent"]) == (0, 104)
+
+    site.clock.advance(8 * DAY_S)
+    output = site.text("restore", old, "--remove-before", "7d", "--dry-run")
+    assert "of 103 finished jobs" in output
+    assert "kept 1 finished job" in output
+    site.restore("new", old, "--remove-before", "7d")
+    site.json("log", "verify", "--rewrite-of", old)
+    session = sleeper.id.partition("@")[2]
+    assert "EventRemoved" in get(site, f"/log?session={session}")
+    site.grow("new")
+    with site.connect() as client:
+        assert len(list(client.jobs())) == len(delayed) + 2
+        with pytest.raises(errors.NotFound):
+            client.job(finished[0].id).status()
+        client.resume_jobs()
+        results = [client.job(it).result(WAIT_S) for it in (*delayed, sleeper.id)]
+        assert sorted(outbox.read_text().split()) == sorted(results)
+    assert "was removed" in site.text("job", "show", finished[0].id, code=1)
+    site.json("log", "verify")
+    site.run("log", "diff", 1, site.json("log", "checkpoint")["size"])
+    for file, options in {"whole.jsonl": [], "receipt.jsonl": ["--session", session]}.items():
+        site.json("log", "export", "--out", file, *options)
+        assert verified(site, file)["removals"]
+        site.run("log", "verify", file, "--key", site.key)
+    site.json("backup", "backup")
+    assert in_files({*GONE, "kept"}, *site.stop(), site.folder / "backup") == {"kept"}

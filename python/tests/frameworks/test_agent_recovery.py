@@ -37,6 +37,9 @@ async def chat(session: AsyncTransaction, request: dict[str, Any]) -> None:
         seen = str(messages)
         if len(seen) > 50_000 or ARCHIVE.media_type in seen:
             raise ai.ModelHTTPError(400, "model")
+        if getattr(messages[-1].parts[-1], "content", "") == "early":
+            stop.cancel()
+            await asyncio.sleep(WAIT_S)
         yield "Well."
         for index, word in enumerate(str(getattr(messages[-1].parts[-1], "content", "")).split()):
             if word in RESULTS:
@@ -107,6 +110,16 @@ async def test_a_call_that_is_stopped_while_the_model_writes_it_has_not_run() ->
         session = await client.create_session("s")
         await client.call("chat", session, request=question("pay stop"))
         assert "before this call ran" in (await ui_messages(session))[-1]["parts"][-1]["output"]
+
+
+@in_loop
+async def test_stopped_turns_stay_marked() -> None:
+    async with testing.connect_async([chat]) as client:
+        session = await client.create_session("s")
+        for text in ("early", "stop", "pay stop", "hello"):
+            await client.call("chat", session, request=question(text))
+        marks = [message.get("metadata", {}).get("stopped") for message in await ui_messages(session)]
+        assert marks == [None, True] * 3 + [None, None]
 
 
 @in_loop

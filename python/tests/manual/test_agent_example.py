@@ -296,6 +296,7 @@ def test_stop_regenerate_and_reload(tab: Tab, world: World) -> None:
         expect(tab.page.locator("main p").last).to_contain_text("A17" if point != "tokens 1" else "Reply")
         tab.click("Stop")
         assert last_line in tab.settled()[-1]
+        expect(tab.page.locator("article").last).to_contain_text("Stopped.")
         world.released.set()
     tab.send("Hello")
     before = tab.settled()
@@ -306,6 +307,7 @@ def test_stop_regenerate_and_reload(tab: Tab, world: World) -> None:
     expect(tab.page.locator("main p")).to_have_count(len(before))
     world.released.set()
     after = tab.settled()
+    expect(tab.page.locator("article small")).to_have_text(["Stopped."] * 3)
     assert (after[:-1], after[-1] == before[-1]) == (before[:-1], False)
     assert world.prompts[-1] == world.prompts[-2]
 

@@ -66,6 +66,7 @@ export function Chat({ saved }) {
               {message.parts.map((part, index) => (
                 <Part key={index} part={part} isLast={message === last} answer={chat.addToolApprovalResponse} />
               ))}
+              {message.metadata?.stopped && <small>Stopped.</small>}
             </article>
           ))}
           {chat.error && <p role="alert">{chat.error.message}</p>}

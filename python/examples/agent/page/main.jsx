@@ -8,7 +8,14 @@ if (new URLSearchParams(location.search).has("staff")) {
   root.render(<Inbox />);
 } else {
   history.replaceState(null, "", `?chat=${encodeURIComponent(id)}`);
-  load()
-    .then((saved) => root.render(<Chat saved={saved} />))
-    .catch(() => root.render(<p role="alert">The chat could not be loaded.</p>));
+  showChat();
+}
+
+async function showChat() {
+  try {
+    root.render(<Chat saved={await load()} />);
+  } catch {
+    root.render(<p role="alert">The chat could not be loaded. Trying again…</p>);
+    setTimeout(showChat, 2000);
+  }
 }

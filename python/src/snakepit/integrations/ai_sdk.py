@@ -37,6 +37,8 @@ _HEADERS: Final = {
 _KEEPALIVE_S: Final = 15
 # By default, `useChat` sends the whole history with its attachments.
 _BODY_BYTES_MAX: Final = 256 << 20
+# `useChat` ignores the chunk `abort`, so a page needs this to show that a turn was stopped.
+_STOPPED: Final = {"type": "message-metadata", "messageMetadata": {"stopped": True}}
 _SIZE_LIMIT: Final = re.compile(rf"(value|change|message)_bytes_max|{_large_values.LIMIT}")
 _STATUSES: Final = {errors.Invalid: 400, errors.Denied: 403, errors.NotFound: 404, errors.Exhausted: 429}
 
@@ -123,6 +125,8 @@ class _Chat:
                     yield {"type": "start", "messageId": message["id"]}
                     for chunk in _ui_stream.chunks_of(message):
                         yield chunk
+                    if (message.get("metadata") or {}).get("stopped"):
+                        yield _STOPPED
             for turn in turns:
                 async with contextlib.aclosing(self._follow(session, turn)) as answer:
                     async for chunk in answer:
@@ -171,14 +175,16 @@ class _Chat:
                         for chunk in answer.add(event.value) if event.kind == "item" else answer.restart():
                             yield chunk
             # After a stop, the stream may have shown more than was saved, such as half a tool call.
-            if has_gap or any(chunk["type"] == "abort" for chunk in answer.held):
+            is_stopped = any(chunk["type"] == "abort" for chunk in answer.held)
+            if has_gap or is_stopped:
                 earlier = 0 if turn.is_question else _ui_stream.count_steps(turn.message)
                 for message in await self.history(session):
                     for chunk in answer.complete(message, earlier) if message["id"] == turn.answer_id else ():
                         yield chunk
-            for chunk in answer.held:
+            for chunk in [_STOPPED, *answer.held] if is_stopped else answer.held:
                 yield chunk
         except errors.JobCancelled:
+            yield _STOPPED
             yield {"type": "abort"}
         except errors.SnakepitError as error:
             yield {"type": "error", "errorText": f"The turn failed ({_describe(error)})."}

@@ -95,7 +95,8 @@ async def chat_turn(
 async def ui_messages(session: AsyncSession, *, last: int = 200) -> list[dict[str, Any]]:
     """The history that `chat_turn` has saved, as messages for `useChat`. Pass this function to `chat_app`.
 
-    It has the whole turns among the `last` stored messages. As in a stream, each answer is one message.
+    It has the whole turns among the `last` stored messages. As in a stream, each answer is one message,
+    which has `metadata.stopped` if it was stopped.
     """
     turns: list[tuple[str, list[_messages.Message]]] = []
     for stored in await read_history(session, last):
@@ -108,6 +109,8 @@ async def ui_messages(session: AsyncSession, *, last: int = 200) -> list[dict[st
     shown: list[dict[str, Any]] = []
     later_ids: set[str] = set()
     for question_id, turn in reversed(turns):
+        stops = [(it.get("metadata") or {}).pop(_messages.STOPPED, False) for it in turn]
+        mark = {"metadata": {"stopped": True}} if any(stops) else {}
         dumped = VercelAIAdapter.dump_messages(_messages.load(turn), sdk_version=SDK_VERSION)
         question, *rest = (it.model_dump(mode="json", by_alias=True, exclude_none=True) for it in dumped)
         if question["id"] in later_ids:
@@ -119,7 +122,7 @@ async def ui_messages(session: AsyncSession, *, last: int = 200) -> list[dict[st
         for part in parts:
             if part.get("state") == "approval-requested":
                 part["approval"]["id"] = _messages.call_key(turn, part["toolCallId"])
-        shown[:0] = [question, {"id": answer_id(question_id), "role": "assistant", "parts": parts}]
+        shown[:0] = [question, {"id": answer_id(question_id), "role": "assistant", "parts": parts} | mark]
     return shown
 
 

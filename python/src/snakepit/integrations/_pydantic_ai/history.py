@@ -14,6 +14,7 @@ from snakepit.errors import Invalid
 from snakepit.integrations._pydantic_ai.messages import (
     FAILED,
     QUESTION_ID,
+    STOPPED,
     Message,
     Part,
     call_key,
@@ -180,7 +181,8 @@ def _finished_turn(before: list[Message], own: list[Checkpoint], outcome: Outcom
     messages = _close_earlier_calls(before, _with_earlier_attempts(outcome, _recorded(own)), known)
     if outcome.is_stopped:
         text = _NOT_STARTED if _is_cut_short(last_response(messages), own) else _STOPPED
-        return messages + _close(before + messages, "interrupted", text, known)
+        messages = messages + _close(before + messages, "interrupted", text, known)
+        return [*messages[:-1], *(with_metadata(it, STOPPED, value=True) for it in messages[-1:])]
     # Once they are answered, these calls look like any other.
     asking = last_response(messages) if outcome.pending else None
     return [with_metadata(it, _APPROVALS, list(outcome.pending)) if it is asking else it for it in messages]

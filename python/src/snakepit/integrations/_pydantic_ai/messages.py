@@ -13,8 +13,9 @@ from snakepit._values._redaction import redact_value
 VARIABLE: Final = "chat"
 # The key in a question's metadata that has its id in the page.
 QUESTION_ID: Final = "question_id"
-# The key in the metadata of a failed turn's last message.
+# The keys in the metadata of a failed or stopped turn's last message.
 FAILED: Final = "turn_failed"
+STOPPED: Final = "turn_stopped"
 # The model's client fills in these fields of a response, so they can have its credentials.
 _FROM_CLIENT: Final = ("provider_url", "failed_attempts")
 

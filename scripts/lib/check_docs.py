@@ -1,4 +1,4 @@
-"""Check that all files, folders and headings exist that the pages link to or name in backticks."""
+"""Check the manual's length, and that what pages link to or name in backticks exists."""
 
 import re
 import sys
@@ -13,6 +13,7 @@ PAGES = [
     ROOT / "python/README.md",
     *ROOT.glob("python/examples/*/*.md"),
 ]
+WORDS_MAX = 85_000
 ALERTS = ROOT / "packaging/monitoring/alerts.yaml"
 # ARCHITECTURE.md names the files of a crate relative to these folders.
 BASES = [
@@ -30,13 +31,31 @@ TOP = re.compile(r"(raft|proto|storage|node|python|cluster-tests|scripts|docs|se
 
 
 def main() -> int:
-    """Print missing files; return 1 if there are any."""
+    """Print the problems; return 1 if there are any."""
     missing = [line for page in PAGES for line in _missing(page)]
     runbooks = re.findall(r"runbook: (\S+)", ALERTS.read_text())
     missing += [f"{ALERTS.name}: link {link}" for link in runbooks if not _exists(ROOT / "README.md", link)]
     for line in missing:
         sys.stderr.write(f"error: {line} does not exist\n")
-    return 1 if missing else 0
+    words = sum(map(_handwritten_words, PAGES))
+    if words > WORDS_MAX:
+        sys.stderr.write(f"error: the manual has {words:,} handwritten words, but may have {WORDS_MAX:,}\n")
+    return 1 if missing or words > WORDS_MAX else 0
+
+
+def _handwritten_words(page: Path) -> int:
+    """Count like `wc -w`, so code blocks and the bars of tables count too.
+
+    The manual is docs/ and the READMEs, without what is generated. The specifications in proto/, the
+    changelog and the other pages in the root aren't part of it.
+    """
+    in_manual = page.is_relative_to(ROOT / "docs") or page.name == "README.md"
+    if not in_manual or page.name in ("cli.md", "python-api.md"):
+        return 0
+    text = page.read_text()
+    if page.name == "settings.md":  # only its tables are generated
+        text = re.sub(r"(?m)^\|.*", "", text)
+    return len(text.split())
 
 
 def _missing(page: Path) -> Iterator[str]:

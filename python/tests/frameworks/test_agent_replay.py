@@ -18,9 +18,10 @@ from pydantic import HttpUrl
 from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 
-from snakepit import RetryLater, _running, current_job, durable, errors, testing
+from snakepit import RetryLater, _running, current_job, durable, errors, step, testing
 from snakepit.integrations._extras import require_minimum
 from snakepit.integrations._pydantic_ai.deps import Tracker
+from snakepit.integrations._pydantic_ai.run import Run
 from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn
 from tests.frameworks.test_pydantic_ai import caller, question, twice
 from tests.tools import test_steps
@@ -297,3 +298,30 @@ def test_an_old_version_is_named() -> None:
         ImportError, match=r"needs pydantic-ai-slim 2\.\d+ or later, but 2\.9\.1 is installed"
     ):
         require_minimum("pydantic-ai", "2.9.1")
+
+
+def test_a_sub_agent_that_an_earlier_release_has_begun_keeps_its_keys(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    payments: list[str] = []
+    dump = Run.dump_response
+
+    def dump_without_inputs(run: Run, response: ai.ModelResponse) -> dict[str, Any]:
+        return {name: it for name, it in dump(run, response).items() if name != "inputs"}
+
+    @step
+    async def charge() -> None:
+        payments.append(current_job().idempotency_key)
+
+    async def pay() -> None:
+        await charge()
+
+    async def delegate() -> None:
+        await ai.Agent(caller([], "pay"), tools=[pay]).run("Help")
+        if current_job().attempt == 1:
+            monkeypatch.undo()
+            raise RetryLater(0)
+
+    monkeypatch.setattr(Run, "dump_response", dump_without_inputs)
+    twice(lambda _: agent_with(delegate).run("Go", deps=current_job().attempt))
+    assert len(payments) == 1

@@ -17,7 +17,7 @@ from snakepit.integrations._pydantic_ai.events import EventSteps
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
 from snakepit.integrations._pydantic_ai.job import JobRun
 from snakepit.integrations._pydantic_ai.run import Run
-from snakepit.integrations._pydantic_ai.workflow import LastResort, QuietReplays, StepRun, WorkflowRun
+from snakepit.integrations._pydantic_ai.workflow import Outermost, StepRun, WorkflowRun
 from snakepit.worker._workflows._model import OWN_BRANCH
 
 
@@ -63,10 +63,12 @@ class SnakepitSteps(AbstractCapability[Any]):
     async def for_run(self, ctx: ai.RunContext[Any]) -> AbstractCapability[Any]:
         """Add the steps of one run."""
         handler = self.event_stream_handler
-        parts: list[AbstractCapability[Any]] = [self]
+        # Each capability costs time in every hook, so this one stays only if the program may need it.
+        is_plain = type(self) is SnakepitSteps and self.id is None
+        parts: list[AbstractCapability[Any]] = [] if is_plain else [self]
         if (body := workflow_body.get()) is not None:
             run = WorkflowRun(self)
-            parts = [QuietReplays(), LastResort(run), self, run]
+            parts = [Outermost(run), *parts, run]
             # A job that began without the handler gets only the models' events, which add no steps.
             if handler is not None and body.changed(f"{OWN_BRANCH}event steps"):
                 parts.append(EventSteps(handler, is_live=lambda: False))
@@ -75,17 +77,20 @@ class SnakepitSteps(AbstractCapability[Any]):
             if handler is not None:
                 parts.append(EventSteps(handler, is_live=lambda: own.is_response_live))
         else:
-            if workflow_step.get() is not None:
-                parts.append(StepRun(self))
+            parts = [self] if workflow_step.get() is None else [*parts, StepRun(self)]
             if handler is not None:
                 parts.append(ProcessEventStream(handler))
-        return CombinedCapability(parts) if len(parts) > 1 else self
+        return CombinedCapability(parts) if len(parts) > 1 else parts[0]
 
     async def before_run(self, ctx: ai.RunContext[Any]) -> None:
         """Refuse to run without steps."""
         if current_job(None) is not None and not _contains(ctx.root_capability, Run):
             problem = "a subclass of SnakepitSteps overrides for_run"
             cannot_replay(problem, hint="return await super().for_run(ctx)", loses_state=True)
+
+
+# Other capabilities may order themselves by this class.
+SnakepitSteps.register(Run)
 
 
 def with_steps(agent: AbstractAgent[Any, Any], extra: Sequence[Any] | None) -> list[Any]:

@@ -61,7 +61,7 @@ class WorkflowRun(Run):
         root: Any = ctx.root_capability
         present: list[Any] = []
         root.apply(present.append)
-        has_hooks = any(internals.has_model_error_hook(it) for it in present if type(it) is not LastResort)
+        has_hooks = any(internals.has_model_error_hook(it) for it in present if type(it) is not Outermost)
         self.begin_request(ctx)
         request = self.request = Request(ctx, self, has_error_hooks=has_hooks)
         attempt = handler(request_context)
@@ -69,7 +69,7 @@ class WorkflowRun(Run):
             try:
                 return await attempt
             except ai.FallbackExceptionGroup:
-                # The last model's response was rejected, which `LastResort` doesn't see.
+                # The last model's response was rejected, which `Outermost` doesn't see.
                 if not request.may_recover:
                     raise
             response = await request.wait_for_any()
@@ -177,28 +177,20 @@ class StepRun(Run):
         return tool_defs
 
 
-class QuietReplays(AbstractCapability[Any]):
-    """Drops the spans and metrics that cover only replayed steps."""
-
-    def get_ordering(self) -> CapabilityOrdering:
-        """Include the span of the whole run."""
-        return CapabilityOrdering(position="outermost", wraps=[Instrumentation])
-
-    async def wrap_run(self, ctx: ai.RunContext[Any], *, handler: Any) -> Any:  # noqa: ARG002
-        """Let pydantic-ai collect the reports of `call_step`."""
-        with durable_exec.replay_scope():
-            return await handler()
-
-
-class LastResort(AbstractCapability[Any]):
-    """Gets a model's error after all of the agent's own hooks."""
+class Outermost(AbstractCapability[Any]):
+    """The hooks of a `WorkflowRun` that must enclose those of the agent."""
 
     def __init__(self, run: WorkflowRun) -> None:
         self._run = run
 
     def get_ordering(self) -> CapabilityOrdering:
-        """Error hooks run from the inside out."""
-        return CapabilityOrdering(position="outermost")
+        """Get a model's error last, and include the span of the whole run."""
+        return CapabilityOrdering(position="outermost", wraps=[Instrumentation])
+
+    async def wrap_run(self, ctx: ai.RunContext[Any], *, handler: Any) -> Any:  # noqa: ARG002
+        """Let pydantic-ai collect the reports of `call_step`, so that replays have no spans and metrics."""
+        with durable_exec.replay_scope():
+            return await handler()
 
     async def on_model_request_error(
         self,

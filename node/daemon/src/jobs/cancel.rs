@@ -150,7 +150,7 @@ impl Jobs {
     }
 
     /// Deletes a session. If open jobs block the deletion, cancels them and tries again.
-    pub(crate) async fn delete_session(
+    pub(super) async fn delete_session(
         &self,
         context: &RequestContext,
         body: DeleteSession,
@@ -181,7 +181,7 @@ impl Jobs {
     }
 
     /// Cancels a session's open jobs in batches, within the request's deadline.
-    async fn cancel_all(
+    pub(super) async fn cancel_all(
         &self,
         context: &RequestContext,
         session_id: &str,

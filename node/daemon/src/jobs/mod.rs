@@ -14,6 +14,7 @@
 //! | `past` | Rebuilds jobs from the event log when their rows are gone |
 //! | `wait`, `follow` | Wait for a job to finish or change |
 //! | `cancel`, `awaited_children` | Cancel and stop jobs, and find the children that a cancel reaches |
+//! | `threads` | Deletes a session together with the chats that frameworks have named after it |
 //! | `first_submit` | Tells whether a job follows the current rules, or those with which it began |
 //! | `resubmit` | Submits a failed job again on request; automatic retries are in `runner::retry` |
 //! | `steps` | Stores and reads the results of steps |
@@ -53,6 +54,7 @@ mod risks;
 mod steps;
 mod submit;
 mod superseded;
+mod threads;
 mod timeline;
 mod wait;
 mod workflows;

@@ -28,6 +28,7 @@ from snakepit._transport import _connection_string
 from snakepit.integrations import _adk_state, _parts
 from snakepit.integrations._adk_state import HEAD, Layout
 from snakepit.integrations._extras import needs_extra
+from snakepit.integrations._ownership import link
 from snakepit.integrations._sealing import allow_writes, delete, locate, locate_for_write
 from snakepit.integrations._storage import (
     Cluster,
@@ -209,8 +210,13 @@ class SnakepitSessionService(BaseSessionService):
         scope = await self._connection.run(locate(scope))
         return await self._connection.run(despite_conflicts(lambda: _read_session(scope, ids, config)))
 
+    def _locate_for_write(self, session: Session) -> Steps[Scope]:
+        scope = self._scope(session.app_name, session.user_id, session.id)
+        yield from link(scope, session.id)
+        return (yield from locate_for_write(scope))
+
     def _create(self, session: Session, delta: Mapping[str, Any]) -> Steps[None]:
-        scope = yield from locate_for_write(self._scope(session.app_name, session.user_id, session.id))
+        scope = yield from self._locate_for_write(session)
         ids = {"app_name": session.app_name, "user_id": session.user_id, "session_id": session.id}
 
         def build(upload: _parts.Upload) -> Steps[Commit]:
@@ -229,7 +235,7 @@ class SnakepitSessionService(BaseSessionService):
 
     def _append(self, session: Session, events: list[Event]) -> Steps[float]:
         """Returns the new time of the session."""
-        scope = yield from locate_for_write(self._scope(session.app_name, session.user_id, session.id))
+        scope = yield from self._locate_for_write(session)
         stored = [_parts.pack(_to_json(event), "an event") for event in events]
         delta: dict[str, Any] = {}
         for event in events:

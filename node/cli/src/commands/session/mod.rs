@@ -37,7 +37,7 @@ pub(crate) enum Verb {
     ///
     /// This counts as a use of each session.
     SetTtl(ttl::Args),
-    /// Delete sessions and their contents, and cancel their unfinished jobs
+    /// Delete sessions and the agent chats named after them, and cancel their unfinished jobs
     #[command(mut_arg("names", |names| names.required_unless_present("idle")))]
     Rm {
         #[command(flatten)]
@@ -180,11 +180,12 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
                 };
                 client.find_sessions(&query, size, token).await
             };
+            let names = targets.names.clone();
             let mut ids = targets.resolve(fetch, |session| session.id).await?;
             if idle.is_some() {
                 ids = without_open_jobs(&client, ids).await?;
             }
-            remove(context, &client, &ids, force).await
+            remove(context, &client, &ids, names, force).await
         }
         Verb::Export { id, out } => export(context, &id, out.as_deref()).await,
         Verb::Fork { id, at, new } => fork(context, &id, at, &new).await,
@@ -255,7 +256,21 @@ async fn without_open_jobs(client: &Client, ids: Vec<String>) -> Result<Vec<Stri
     Ok(idle)
 }
 
-async fn remove(context: &Context, client: &Client, ids: &[String], force: bool) -> Result {
+/// Deletes `ids`. The user has typed `names`, and a pattern has found the others.
+async fn remove(
+    context: &Context,
+    client: &Client,
+    ids: &[String],
+    names: Vec<String>,
+    force: bool,
+) -> Result {
+    // A framework's thread is deleted with its session, so it may be gone before its turn. Its id has a slash.
+    let mut unseen = Vec::new();
+    for name in names {
+        if ids.len() == 1 || !name.contains('/') || client.get_session(&name).await.is_err() {
+            unseen.push(name);
+        }
+    }
     let affected = Some(AffectedJobs {
         fields: &[("cancelled_jobs", |_| true)],
         message: |job| format!("cancelled job {}", job.id()),
@@ -267,7 +282,7 @@ async fn remove(context: &Context, client: &Client, ids: &[String], force: bool)
             jobs => jobs.unwrap_or_default(),
         };
         let existed = client.end_session(id, force).await?.value > 0;
-        Ok(existed.then_some(jobs))
+        Ok((existed || !unseen.iter().any(|name| name == id)).then_some(jobs))
     };
     bulk::delete_with_jobs(context, "session", ids, DELETIONS_MAX, affected, delete).await
 }

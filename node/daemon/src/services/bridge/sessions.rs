@@ -223,7 +223,7 @@ pub(crate) async fn cleanup_session(
     };
     let (jobs, is_workflow) = (&scope.node.jobs, scope.node.catalog.workflow_test());
     let (index, Answer::SessionDeleted { existed, resources }) = jobs
-        .delete_session(&scope.context, body, &is_workflow)
+        .delete_session_and_threads(&scope.context, body, &is_workflow)
         .await?
     else {
         return Err(request_id_reused());

@@ -12,6 +12,7 @@ from snakepit._proto import session_v1_pb2 as pb
 from snakepit.errors import Conflict, SessionNotFoundError
 from snakepit.integrations import _sealing
 from snakepit.integrations._checkpoints.lists import SIDE, Lists
+from snakepit.integrations._ownership import link
 from snakepit.integrations._storage import (
     Commit,
     apply_ttl,
@@ -63,6 +64,7 @@ class Threads:
 
     def write(self, thread_id: str, operation: Callable[[Lists], Steps[None]]) -> Steps[None]:
         """Run an operation that ends with a write. Creates the thread if it does not exist."""
+        yield from link(self._scope(thread_id), thread_id)
         if _sealing.sealed_caller():
             # A cached thread may belong to another subject.
             yield from _sealing.locate_for_write(self._scope(thread_id))

@@ -167,9 +167,8 @@ def test_a_retry_does_not_bypass_a_guardrail(chat: Chat) -> None:
 
 
 @pytest.mark.parametrize("kind", ["approval"])
-def test_a_needed_approval_is_no_success(chat: Chat) -> None:
-    with pytest.raises(errors.SnakepitError, match="tool's approval"):
-        chat.ask().result()
+def test_a_needed_approval_is_no_answer(chat: Chat) -> None:
+    assert [it["value"]["tool"] for it in chat.ask().result()["interrupts"]] == ["quick", "slow"]
 
 
 def is_logged(nodes: Nodes, secret: str) -> bool:

@@ -3,44 +3,111 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import json
-from collections.abc import AsyncGenerator
-from contextlib import aclosing
-from typing import Any
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing, suppress
+from typing import Any, Final
 
 from agents import Agent, ItemHelpers, RunHooks, Runner
 
+from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import until_stopped
 from snakepit.errors import Invalid
+from snakepit.integrations._approvals import pause
 from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
+from snakepit.integrations._openai_agents import watcher
+from snakepit.integrations._openai_agents.runner import describe, unwrapping_failure
+from snakepit.integrations._openai_agents.runs import Run, Settings
+from snakepit.worker._jobs._steps import step
+
+_REJECTED: Final = "Tool execution was not approved."
 
 
-async def stream_turn(agent: Agent[Any], session: Any, content: Any, **options: Any) -> AsyncGenerator[str]:
+async def stream_turn(
+    agent: Agent[Any],
+    session: Any,
+    content: Any,
+    *,
+    interrupt_id: str | None = None,
+    require_stream_end: bool = True,
+    **options: Any,
+) -> AsyncGenerator[str]:
     """Answer a user's message in a `SnakepitSession`, and yield the text of the answer.
 
     A later attempt of the current job yields the saved text first, and continues after the finished tool
-    calls. After `Job.stop`, the stream ends and the partial answer is saved. Each job runs one turn of a
-    session. `content` is a string or a list of input parts, and `options` go to `Runner.run_streamed`.
+    calls, including those of sub-agents. After `Job.stop`, the stream ends and the partial answer is saved.
+    Each job runs one turn of a session. `content` is a string or a list of input parts, and `options` go to
+    `Runner.run_streamed`.
+
+    If a function tool needs approval, the job's result is ``{"text": …, "interrupts": [{"id": …, "value":
+    {"tool": …, "arguments": …}}]}``. Another job continues the turn with that `interrupt_id`, and approves
+    if `content` is True. It raises Invalid if the call is no longer pending.
+
+    The job waits for a busy provider without using retries. A stream without an end marker fails the attempt,
+    unless you pass ``require_stream_end=False``.
     """
-    turn = _Turn(session, await session._connection.run(session._begin_turn(turn_key())))
+    key = turn_key()
+    waiting: list[int] = []
+    if interrupt_id is not None:
+        key, waiting = interrupt_id.rpartition("/")[0], await _find_waiting_calls(session, interrupt_id)
+    turn = _Turn(session, await session._connection.run(session._begin_turn(key)))
     question = {"role": "user", "content": content}
     if shown := turn.text():
         yield shown
     if turn.items and turn.items[-1].get("role") == "assistant":
         return
-    await turn.answer_open_calls()
-    deltas: Any = until_stopped(turn.run(_after_handoffs(agent, turn.items), question, options))
+    settings = Settings(require_stream_end=require_stream_end, is_turn=True)
+    run = Run(settings=settings, is_recorded=False, on_sub_agent=turn.keep_call)
+    if interrupt_id is not None:
+        run.approved_id = await turn.decide(int(interrupt_id.rpartition("/")[2]), is_approved=content is True)
+    run.resumed_calls = await turn.resume_calls(waiting)
+    deltas: Any = until_stopped(turn.run(run, agent, question, options))
     async with aclosing(deltas):
         async for delta in deltas:
             shown += delta
             yield delta
     if is_stopped():
         await turn.add_items(turn.round if turn.items else [question])
-        await turn.answer_open_calls()
+        await turn.answer_calls(_open_calls(turn.items).values(), INTERRUPTED)
         if partial := remainder(shown, turn.text()):
             await turn.add_items([{"role": "assistant", "content": partial}])
     if unseen := remainder(turn.text(), shown):
         yield unseen
+    if pending := {index: it for index, it in _open_calls(turn.items).items() if it["call_id"] in turn.asked}:
+        values = ((f"{key}/{index}", describe(it["name"], it["arguments"])) for index, it in pending.items())
+        pause(turn.text(), values)
+
+
+async def _find_waiting_calls(session: Any, interrupt_id: str) -> list[int]:
+    """The positions of the calls that were waiting for approval when the job first ran."""
+
+    async def resume(interrupt_id: str) -> list[int]:
+        key, items = await session._connection.run(session._last_turn())
+        waiting = list(_open_calls(items))
+        if interrupt_id not in (f"{key}/{index}" for index in waiting):
+            hint = "the result of the turn's latest job has the pending ones"
+            raise mark_final(Invalid("the interrupt is no longer pending", hint=hint))
+        return waiting
+
+    return await step(resume, name="resume", each_call=True)(interrupt_id)
+
+
+async def _is_kept(index: int, call_id: str, *, keep: bool = False) -> bool:
+    """Whether a later attempt runs this open call again. With `keep`, it will."""
+
+    async def kept(index: int, call_id: str) -> bool:  # noqa: ARG001
+        if not keep:
+            raise LookupError
+        return True
+
+    with suppress(LookupError):
+        return await step(kept, name="keep call", each_call=False)(index, call_id)
+    return False
+
+
+class _RoundEndedError(Exception):
+    """Ends a run before its next request."""
 
 
 class _Turn:
@@ -55,6 +122,10 @@ class _Turn:
         # The latest round if it calls tools, and its position in `items`.
         self.round: list[Any] = []
         self._round_start = len(items)
+        # Whether the running agent only repeats the calls of a saved round.
+        self._is_resuming = False
+        # The ids of the calls that need approval.
+        self.asked: set[str | None] = set()
         self._session = session
         self._lock = asyncio.Lock()
 
@@ -70,10 +141,35 @@ class _Turn:
             self.items += new
             await self._session.add_items(new)
 
-    async def answer_open_calls(self) -> None:
+    async def answer_calls(self, calls: Iterable[Any], text: str) -> None:
         """Providers reject a history in which a call has no output."""
-        output = {"type": "function_call_output", "output": INTERRUPTED}
-        await self.add_items([output | {"call_id": call_id} for call_id in _open_calls(self.items)])
+        output = {"type": "function_call_output", "output": text}
+        await self.add_items([output | {"call_id": call["call_id"]} for call in calls])
+
+    async def keep_call(self, call_id: str) -> None:
+        """Save the round, and have later attempts continue this call instead of reporting an interruption."""
+        await self.add_items(self.round)
+        for index, call in _open_calls(self.items).items():
+            if call["call_id"] == call_id:
+                await _is_kept(index, call_id, keep=True)
+
+    async def decide(self, index: int, *, is_approved: bool) -> str:
+        """Answer the call at this position, unless an earlier attempt has. Returns its id if it may run."""
+        if (call := _open_calls(self.items).get(index)) is not None:
+            if is_approved:
+                return str(call["call_id"])
+            await self.answer_calls([call], _REJECTED)
+        return ""
+
+    async def resume_calls(self, waiting: list[int]) -> list[Any]:
+        """The open calls that run a sub-agent or wait for approval. The others count as interrupted."""
+        calls = _open_calls(self.items)
+        kept = [
+            index for index, it in calls.items() if index in waiting or await _is_kept(index, it["call_id"])
+        ]
+        await self.answer_calls((it for index, it in calls.items() if index not in kept), INTERRUPTED)
+        self.round, self._round_start = [calls[index] for index in kept], min(kept, default=len(self.items))
+        return self.round.copy()
 
     def text(self) -> str:
         """The saved text of the answer."""
@@ -81,34 +177,65 @@ class _Turn:
         parts = (part for it in contents for part in ([{"text": it}] if isinstance(it, str) else it))
         return "".join(part.get("text") or "" for part in parts)
 
-    async def run(self, agent: Agent[Any], question: Any, options: Any) -> AsyncGenerator[str]:
-        """Run the agent, and yield its tokens."""
-        options = options | {"session": self, "hooks": self._hooks(options.get("hooks") or RunHooks())}
-        result = Runner.run_streamed(agent, [] if self.items else [question], **options)
+    async def run(self, run: Run, agent: Agent[Any], question: Any, options: Any) -> AsyncGenerator[str]:
+        """Run the agent, and yield its tokens.
+
+        After a resumed round, a new run reads the history again. There, the round has its original order,
+        which providers require of the calls that follow a reasoning item.
+        """
+        next_run = dataclasses.replace(run, resumed_calls=[], approved_id="")
+        for each in (run, next_run):
+            tokens = self._run_once(each, _after_handoffs(agent, self.items), question, options)
+            with suppress(_RoundEndedError):
+                async with aclosing(tokens):
+                    async for token in tokens:
+                        yield token
+                return
+
+    async def _run_once(
+        self, run: Run, agent: Agent[Any], question: Any, options: Any
+    ) -> AsyncGenerator[str]:
+        self._is_resuming = bool(run.resumed_calls)
+        options = options | {"session": self, "hooks": self._hooks(options.get("hooks") or RunHooks(), run)}
+        with watcher.starting(run, agent, options) as (adapted, own_options):
+            result = Runner.run_streamed(adapted, [] if self.items else [question], **own_options)
         events: Any = result.stream_events()
         try:
-            async for event in events:
-                if event.type == "raw_response_event" and event.data.type == "response.output_text.delta":
-                    yield event.data.delta
+            with unwrapping_failure(run.settings):
+                async for event in events:
+                    if event.type == "raw_response_event" and event.data.type == "response.output_text.delta":
+                        yield event.data.delta
         finally:
             # Closing the stream alone would wait for the whole run.
             result.cancel()
             await events.aclose()
-        if result.interruptions:
-            error = Invalid("stream_turn can't ask for a tool's approval", hint="run this agent with Runner")
-            vars(error)["retry"] = False
-            raise error
-        if self.items[-1].get("type") == "function_call_output":
+        self.asked = {it.call_id for it in result.interruptions}
+        if self.asked:
+            # A handoff of the same round waits too.
+            waiting = [call["call_id"] for call in _open_calls(self.round).values()]
+            if not self.asked.issubset(waiting):
+                problem = "stream_turn can ask for a tool's approval only if it is the agent's own function"
+                raise mark_final(Invalid(problem, hint="run this agent with SnakepitRunner in a workflow"))
+            for call_id in waiting:
+                await self.keep_call(call_id)
+        elif self.items[-1].get("type") == "function_call_output":
             # With `tool_use_behavior`, a tool gives the answer. As a message, it marks the turn as finished.
             await self.add_items([{"role": "assistant", "content": str(result.final_output)}])
 
-    def _hooks(self, given: Any) -> Any:
+    def _hooks(self, given: Any, run: Run) -> Any:
         """The caller's hooks, plus those that record the round."""
 
+        async def on_llm_start(*arguments: Any) -> None:
+            if not self._is_resuming:
+                await given.on_llm_start(*arguments)
+            elif not run.resumed_calls:
+                raise _RoundEndedError
+
         async def on_llm_end(context: Any, agent: Any, response: Any) -> None:
-            items = response.to_input_items()
-            self.round, self._round_start = items if _open_calls(items) else [], len(self.items)
-            await given.on_llm_end(context, agent, response)
+            if not self._is_resuming:
+                items = response.to_input_items()
+                self.round, self._round_start = items if _open_calls(items) else [], len(self.items)
+                await given.on_llm_end(context, agent, response)
 
         async def on_tool_end(context: Any, agent: Any, tool: Any, result: Any) -> None:
             # Only the SDK can encode the output of a tool that has an output schema.
@@ -120,7 +247,7 @@ class _Turn:
 
         hooks: Any = RunHooks()
         vars(hooks).update({name: getattr(given, name) for name in dir(hooks) if name.startswith("on_")})
-        hooks.on_llm_end, hooks.on_tool_end = on_llm_end, on_tool_end
+        hooks.on_llm_start, hooks.on_llm_end, hooks.on_tool_end = on_llm_start, on_llm_end, on_tool_end
         return hooks
 
 
@@ -129,10 +256,10 @@ def _key(item: Any) -> tuple[Any, Any]:
     return item.get("type"), item.get("call_id") or item.get("id") or repr(item)
 
 
-def _open_calls(items: list[Any]) -> list[str]:
-    """The ids of the function calls without an output. Some providers reuse ids, so the last item counts."""
-    last = {item["call_id"]: item["type"] for item in items if "call_id" in item}
-    return [call_id for call_id, kind in last.items() if kind == "function_call"]
+def _open_calls(items: list[Any]) -> dict[int, Any]:
+    """The function calls without an output, by position. Some providers reuse ids, so the last counts."""
+    last = {item["call_id"]: index for index, item in enumerate(items) if "call_id" in item}
+    return {index: items[index] for index in sorted(last.values()) if items[index]["type"] == "function_call"}
 
 
 def _after_handoffs(agent: Agent[Any], items: list[Any]) -> Agent[Any]:

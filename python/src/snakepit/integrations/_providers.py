@@ -23,6 +23,7 @@ _ERRORS: Final = {
     *((package, "APIError") for package in ("openai", "anthropic", "groq", "cerebras")),
     ("pydantic_ai", "ModelAPIError"),
     ("langchain_core", "ModelError"),
+    ("snakepit", "StreamFailure"),
 }
 # The statuses of errors that have none, or that arrive inside a stream. By class name, type or code.
 _STATUSES: Final = {
@@ -66,6 +67,14 @@ class IncompleteStream(Exception):
             "the model's stream ended without an end marker, so its answer may be cut off; "
             f"hint: if this provider never sends one, {self.args[0]}"
         )
+
+
+class StreamFailure(Exception):
+    """A provider has reported an error in the middle of a stream. `body` has its code and message."""
+
+    def __init__(self, body: Mapping[str, Any] | None) -> None:
+        super().__init__(f"the model's stream has failed: {_details(body).get('message')}")
+        self.body = body
 
 
 class Verdict(NamedTuple):

@@ -1,4 +1,4 @@
-"""A session for the OpenAI Agents SDK."""
+"""A session, chat turns and a durable runner for the OpenAI Agents SDK."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from snakepit._transport import _methods
 from snakepit.errors import Conflict, SessionNotFoundError, VariableNotFoundError
 from snakepit.integrations import _parts
 from snakepit.integrations._extras import needs_extra
+from snakepit.integrations._ownership import link
 from snakepit.integrations._parts import Packed, Upload
 from snakepit.integrations._sealing import delete, locate, locate_for_write
 from snakepit.integrations._storage import (
@@ -36,8 +37,10 @@ with needs_extra("openai-agents"):
     from agents.memory.session_settings import SessionSettings, resolve_session_limit
 
 from snakepit.integrations._agents_turns import stream_turn
+from snakepit.integrations._approvals import run_turn
+from snakepit.integrations._openai_agents.runner import SnakepitRunner
 
-__all__ = ["SnakepitSession", "stream_turn"]
+__all__ = ["SnakepitRunner", "SnakepitSession", "run_turn", "stream_turn"]
 
 T = TypeVar("T")
 
@@ -105,6 +108,7 @@ class SnakepitSession:
 
     def _begin_turn(self, key: str) -> Steps[list[Any]]:
         """Make this turn the last one of the history, and return the items that it already has."""
+        yield from link(self._scope, self.session_id)
         scope = yield from locate_for_write(self._scope)
         turns = yield from read_list(scope, _TURNS, 0)
         own = next((index for index in reversed(range(len(turns))) if turns[index][0] == key), None)
@@ -125,6 +129,12 @@ class SnakepitSession:
             entries = entries[:size]
         return (yield from _parts.read(scope, entries))
 
+    def _last_turn(self) -> Steps[tuple[str, list[Any]]]:
+        """The key and the items of the history's last turn."""
+        scope = yield from locate(self._scope)
+        key, start = ((yield from read_list(scope, _TURNS, 0)) or [("", 0)])[-1]
+        return key, (yield from _parts.read(scope, (yield from read_list(scope, _ITEMS, start))))
+
     def _last(self, count: int) -> Steps[list[Any]]:
         scope = yield from locate(self._scope)
         try:
@@ -134,6 +144,7 @@ class SnakepitSession:
         return (yield from _parts.read_last(scope, entries, count))
 
     def _add(self, items: list[Packed]) -> Steps[None]:
+        yield from link(self._scope, self.session_id)
         scope = yield from locate_for_write(self._scope)
         yield from apply_ttl(scope, self._ttl_s)
         yield from _parts.write(

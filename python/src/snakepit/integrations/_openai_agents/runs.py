@@ -1,0 +1,123 @@
+"""The state of an agent's run in a job, and the steps that it makes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, Final, Literal, TypeVar
+
+from snakepit._running import workflow_body
+from snakepit.integrations._result_parts import Parts
+from snakepit.integrations._run_inputs import RunInputs
+from snakepit.worker._jobs._steps import Step, step
+from snakepit.worker._workflows._stop_scopes import current_scope
+
+T = TypeVar("T")
+
+
+@dataclass(kw_only=True)
+class Settings:
+    """What an agent's run shares with those of its sub-agents."""
+
+    require_stream_end: bool
+    ignore: Collection[str] = ()
+    inline: Collection[str] = ()
+    # A chat turn keeps its own requests and tools in its history, and compares no inputs.
+    is_turn: bool = False
+    # The copies of agents, with their originals. The SDK recognises an agent by its identity.
+    copies: dict[tuple[int, bool], tuple[Any, Any]] = field(default_factory=dict)
+    # The provider's error that is ending the run. The SDK wraps whatever a tool raises.
+    failure: Exception | None = None
+
+
+@dataclass(kw_only=True)
+class Run:
+    """One call of the SDK's runner."""
+
+    settings: Settings
+    # The call of the tool that has started it.
+    parent: Call | None = None
+    # Whether its requests and tools are steps.
+    is_recorded: bool
+    # Its own `RunConfig`, which tells it from the runs that its guardrails start.
+    config: Any = None
+    # The agent with which it began, and the last item of its input.
+    agent_name: str = ""
+    prompt: Any = None
+    inputs: RunInputs | None = None
+    on_text: Callable[[str], object] | None = None
+    # In a chat turn: the calls that replace the first response, and the one among them that is approved.
+    resumed_calls: list[Any] = field(default_factory=list)
+    approved_id: str = ""
+    # In a chat turn: called with the id of a tool call before its sub-agent begins.
+    on_sub_agent: Callable[[str], Awaitable[None]] | None = None
+    # One future for each of its tool calls that is still running.
+    running: set[asyncio.Future[None]] = field(default_factory=set)
+
+
+@dataclass
+class Call:
+    """One call of a tool."""
+
+    run: Run
+    id: str
+    # The error of a sub-agent that a later attempt may overcome. The SDK would only tell the model.
+    failure: Exception | None = None
+    # Whether it runs as a step, and whether it has started a sub-agent with tools there in a workflow.
+    is_step: bool = False
+    has_hidden_tools: bool = False
+
+
+current_run: Final[ContextVar[Run | None]] = ContextVar("snakepit_sdk_run", default=None)
+current_call: Final[ContextVar[Call | None]] = ContextVar("snakepit_sdk_call", default=None)
+
+
+@contextlib.contextmanager
+def setting(variable: ContextVar[T], value: T) -> Iterator[None]:
+    """Set a variable for the block, and for the tasks that it starts."""
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)
+
+
+def inputs_of(settings: Settings, history: object, context: object) -> RunInputs | None:
+    """The digests that tie stored answers to a run."""
+    if settings.is_turn:
+        return None
+    option = "SnakepitRunner(ignore=[{}])"
+    return RunInputs(
+        history=history, deps=context, ignore=settings.ignore, option=option, deps_name="context"
+    )
+
+
+def as_step(function: Callable[..., Any], name: str) -> Step:
+    """The definition of one of the integration's steps."""
+    return Step(function, name, each_call=True, retries=None, retry_delay_s=None, timeout_s=None, ignore=())
+
+
+async def record(
+    name: str,
+    key: list[Any],
+    function: Callable[[], Awaitable[list[Any]]],
+    on_stop: Literal["interrupt", "skip"],
+) -> list[Any]:
+    """Run or replay a step of any size. A workflow's stop skips it, or also interrupts it."""
+    parts = Parts()
+
+    async def run(key: list[Any]) -> Any:  # noqa: ARG001
+        return await parts.fit(await function(), name)
+
+    body: Any = workflow_body.get()
+    if body is not None and (scope := current_scope.get()) is not None:
+        stored = await body.call_step_async(
+            as_step(run, name), (key,), {}, lambda call: scope.guard(call, interrupts=on_stop == "interrupt")
+        )
+    else:
+        stored = await step(run, name=name, each_call=True)(key)
+    result: list[Any] = await parts.resolve(stored)
+    return result

@@ -12,10 +12,10 @@ are converted, results are encoded, and exceptions are raised as `ToolError`::
             assert client.call("add", session, amount=2.5).value == 2.5
             assert session["total"] == 2.5
 
-Sessions are kept in memory, and enforce types, constraints and access rules like a real node. Jobs run only
-while your test waits for one or calls `run_jobs`. Watches, locks, pools, programs, cron and the event log
-raise Refused; use `snakepit.LocalCluster` to test them. An option that isn't enforced, such as an exceeded
-timeout or rate limit, causes a RuntimeWarning.
+Sessions are kept in memory, and enforce types, constraints, access rules and erasures like a real node. Jobs
+run only while your test waits for one or calls `run_jobs`, with the context variables that it has then.
+Watches, locks, pools, programs, cron and the event log raise Refused; use `snakepit.LocalCluster` to test
+them. An option that isn't enforced, such as an exceeded timeout or rate limit, causes a RuntimeWarning.
 """
 
 from __future__ import annotations

@@ -25,6 +25,7 @@ from snakepit._transport._base_endpoints import BaseEndpoints
 from snakepit._transport._connections import Stream
 from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._methods import A, Metadata, Method, Q
+from snakepit.errors import StreamInterrupted
 from snakepit.worker._calls._invocation import Invocation
 
 _TARGETS: Final = ("memory",)
@@ -48,6 +49,11 @@ class _Connection(BaseEndpoints):
         super().__init__(_TARGETS, **options)
         self.node = node
         self._invocation = invocation
+
+    def explain(self, error: StreamInterrupted) -> StreamInterrupted:
+        """Add the job's exception."""
+        self.node.jobs.explain(error)
+        return error
 
     def _answer(self, method: Method[Q, A], request: Q, **options: Any) -> A:
         method, timeout = self._prepare(method, request, **options)

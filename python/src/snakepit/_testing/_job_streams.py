@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -45,7 +46,10 @@ class Items:
 
 
 class JobStream:
-    """In place of a stream of gRPC. `finish` runs the job, and returns it. It is called on another thread."""
+    """In place of a stream of gRPC. `finish` runs the job, and returns it.
+
+    It is called on another thread, with the context variables of the stream's creator and first reader.
+    """
 
     def __init__(
         self,
@@ -61,8 +65,9 @@ class JobStream:
         self._finish = finish
         self._is_call = is_call
         self._metadata = {ENDS_WITH_READER: ""} if ends_job else {}
-        self._outcome: sessions.Job | Exception | None = None
+        self._outcome: sessions.Job | BaseException | None = None
         self._is_cancelled = False
+        self._context = contextvars.copy_context()
         self._updates = self._read(job_id, offset)
 
     def __iter__(self) -> Iterator[Any]:
@@ -81,10 +86,10 @@ class JobStream:
             self._items.changed.notify_all()
 
     def _run(self) -> None:
-        outcome: sessions.Job | Exception
+        outcome: sessions.Job | BaseException
         try:
             outcome = self._finish()
-        except Exception as error:
+        except BaseException as error:
             outcome = error
         with self._items.changed:
             self._outcome = outcome
@@ -98,7 +103,10 @@ class JobStream:
         yield sessions.JobUpdate(job_id=job_id, offset=offset)
         if offset and not is_current:
             yield sessions.JobUpdate(restart=True)
-        threading.Thread(target=self._run, name=f"snakepit-{job_id}", daemon=True).start()
+        for variable, value in contextvars.copy_context().items():
+            self._context.run(variable.set, value)
+        name = f"snakepit-{job_id}"
+        threading.Thread(target=self._context.run, args=(self._run,), name=name, daemon=True).start()
         while True:
             with items.changed:
                 while index >= len(items.updates) and self._outcome is None and not self._is_cancelled:
@@ -109,6 +117,6 @@ class JobStream:
                 break
             yield items.updates[index]
             index += 1
-        if isinstance(self._outcome, Exception):
+        if isinstance(self._outcome, BaseException):
             raise self._outcome
         yield sessions.JobUpdate(end=self._outcome)

@@ -101,6 +101,7 @@ class Jobs:
 
     def answer_workflow(self, job: Stored, request: Any, cause: pb.ChangeCause) -> Any:
         """The response to a running workflow's request about its journal. Hold the lock."""
+        self._memory.check_not_erased(job.shown.session_id)
         if isinstance(request, sessions.LoadJournalRequest):
             return self._workflows.load(job, (self._find_tool(job.submit.tool) or pb.ToolSpec()).durable)
         if isinstance(request, sessions.PollWaitsRequest):
@@ -111,6 +112,7 @@ class Jobs:
 
     def answer_step(self, job: Stored, request: sessions.GetStepRequest | sessions.PutStepRequest) -> Any:
         """The response to a running job's request about a step. Hold the lock."""
+        self._memory.check_not_erased(job.shown.session_id)
         if isinstance(request, sessions.PutStepRequest) and request.HasField("consumed"):
             self._workflows.consume(request.consumed.position)
         return job.answer_step(request)
@@ -124,7 +126,7 @@ class Jobs:
                 case sessions.GetJobRequest():
                     job = self._find(request.session_id, request.name)
                     shown = self._show(job, request.with_submit)
-                    shown.steps.extend(job.timeline if request.with_steps else ())
+                    shown.steps.extend(job.timeline if request.with_steps and not shown.refusal else ())
                     shown.children.extend(self._workflows.children(job) if request.with_children else ())
                     return shown
                 case sessions.ListJobsRequest():
@@ -137,6 +139,7 @@ class Jobs:
                     job = self._find(request.session_id, request.name)
                     return sessions.StopJobResponse(stopped=job.is_at(request.position) and self._stop(job))
                 case sessions.AnswerJobRequest():
+                    self._memory.check_not_erased(request.session_id)
                     self._workflows.answer(self._find(request.session_id, request.name), request, cause)
                     return sessions.AnswerJobResponse()
                 case sessions.RetryJobRequest() | sessions.RerunJobRequest():
@@ -166,6 +169,7 @@ class Jobs:
         """The items of a job. Reading them runs what is due. With `ends_job`, the client may cancel it."""
         with self._lock:
             job = self._find(request.session_id, request.name)
+            self._memory.check_not_erased(request.session_id)
 
         def finish() -> sessions.Job:
             self.wait(request.session_id, request.name)
@@ -173,6 +177,37 @@ class Jobs:
                 return self._show(job)
 
         return JobStream(job.id, job.items, request.offset, finish, is_call=is_call, ends_job=ends_job)
+
+    def explain(self, error: errors.StreamInterrupted | errors.StillRunning) -> None:
+        """Add the exception that makes a job or its child start over. Nothing else shows it to the test."""
+        name, _, session_id = error.job_id.partition("@")
+        with self._lock:
+            jobs = [job for key, job in self._jobs.items() if key == (session_id, name)]
+            for job in jobs:
+                if (failure := job.failure()) is not None:
+                    who = "it" if job is jobs[0] else f"its child {job.shown.tool}"
+                    error.message += f", after {who} raised {failure[0]}"
+                    error.args = (error.message,)
+                    error.add_note(failure[1].rstrip())
+                    return
+                jobs += [child for child in self._open if child.parent is job]
+
+    def erase_subject(self, subject: str) -> sessions.EraseSubjectResponse:
+        """Erase a subject, and what other jobs have stored of its values."""
+        with self._lock:
+            session_ids = self._memory.subjects.sessions_of(subject)
+            if is_erased_now := self._memory.subjects.erase(subject):
+                for job in self._jobs.values():
+                    job.erase_reads(session_ids)
+            open_jobs = [
+                job for key, job in sorted(self._jobs.items()) if job.is_open and key[0] in session_ids
+            ]
+            return sessions.EraseSubjectResponse(erased=is_erased_now, open_jobs=[it.id for it in open_jobs])
+
+    def close(self) -> None:
+        """Keep the thread of an abandoned stream from starting further attempts."""
+        with self._lock:
+            self._is_paused = True
 
     def has(self, session_id: str, name: str) -> bool:
         """Whether a job has this name, also an ended one."""
@@ -307,6 +342,7 @@ class Jobs:
         self, request: sessions.RetryJobRequest | sessions.RerunJobRequest, cause: pb.ChangeCause
     ) -> None:
         job = self._find(request.session_id, request.name)
+        self._memory.check_not_erased(request.session_id)
         if not job.is_at(request.position):
             raise errors.Conflict(f"job {job.id} was submitted again meanwhile", hint="check its state")
         if isinstance(request, sessions.RerunJobRequest):
@@ -419,6 +455,10 @@ class Jobs:
                 shown.state, shown.reason = "ready", self._why_not_started(job)
         if job.warning:
             shown.reason = f"{shown.reason}; warning: {job.warning}".removeprefix("; ")
+        if refusal := self._memory.subjects.refusal(shown.session_id):
+            shown.refusal, shown.refusal_kind = refusal.message, "refused"
+            for name in ("submit", "result", "progress", "binary_progress", "questions"):
+                shown.ClearField(name)
         return shown
 
     # --- running ---
@@ -433,8 +473,11 @@ class Jobs:
             if current.get() is not None:
                 raise ops.waiting_in_tool(job.id)
             if not self._run_next() and job.is_open:
+                hint = "in snakepit.testing, client.run_jobs(advance_s=…) advances the clock"
                 with self._lock:
-                    raise _still_waiting(self._show(job))
+                    error = ops.still_running(self._show(job), hint)
+                self.explain(error)
+                raise error
 
     def run_due(self, advance_s: float | timedelta) -> int:
         """Move the clock, and run each job when it is due. Returns the number of attempts."""
@@ -519,6 +562,9 @@ class Jobs:
                 )
                 if job is None:
                     return False
+                if self._fail_if_erased(job):
+                    return True
+                erased_count = len(self._memory.subjects.erased_sessions)
                 shown = job.shown
                 shown.state, shown.outcome, shown.reason = "running", "", ""
                 shown.blocked = False
@@ -549,12 +595,8 @@ class Jobs:
                 error = pb.ToolError(type="Conflict", message=conflict.message)
                 response = pb.ExecuteToolResponse(error=error)
             with self._lock:
-                if job.is_open and response.error.HasField("suspension"):
-                    self._suspend(job, response.error)
-                elif job.is_open:
-                    self._record(job, response)
-                if job.is_open:
-                    job.items.begin_run()
+                job.erase_reads(self._memory.subjects.erased_sessions[erased_count:])
+                self._end_attempt(job, response)
             job.warning = response.metadata.get(WARNING, "")
             if job.warning:
                 _support.show_warning(job.warning)
@@ -568,6 +610,22 @@ class Jobs:
             _support.check_size(len(response.result.value) + len(response.binary_result))
             return True
 
+    def _end_attempt(self, job: Stored, response: pb.ExecuteToolResponse) -> None:
+        if not job.is_open or self._fail_if_erased(job, "the tool has run, but its end was refused: "):
+            return
+        if response.error.HasField("suspension"):
+            self._suspend(job, response.error)
+        else:
+            self._record(job, response)
+        if job.is_open:
+            job.items.begin_run()
+
+    def _fail_if_erased(self, job: Stored, prefix: str = "") -> bool:
+        if refusal := self._memory.subjects.refusal(job.shown.session_id):
+            job.shown.outcome, job.shown.reason = "refused", prefix + refusal.message
+            self._end(job, "failed")
+        return refusal is not None
+
     def _check_rate(self, tool: str, rules: pb.Durable) -> None:
         """Count an attempt, and warn if a cluster would have delayed it."""
         if not rules.rate_runs:
@@ -578,7 +636,7 @@ class Jobs:
             _support.warn(f"let {tool} exceed its rate limit")
 
     def _suspend(self, job: Stored, error: pb.ToolError) -> None:
-        shown, suspension = job.shown, error.suspension
+        shown, suspension, job.raised = job.shown, error.suspension, None
         if suspension.state == "cancelled":
             self._cancel(job, error.message)
             return
@@ -621,6 +679,7 @@ class Jobs:
         )
         pause_ms = error.retry_after_ms if error.HasField("retry_after_ms") else pause_ms
         job.failures += not is_free
+        job.raised = None if is_wait or error.postpone else error
         job.due_ms = self._now_ms + (
             min(pause_ms, _POSTPONED_MAX_MS) if is_free and not is_wait else pause_ms
         )
@@ -640,19 +699,6 @@ def _is_repeatable(submit: sessions.Submit, spec: pb.ToolSpec) -> bool:
     is_marked = spec.metadata.get("idempotent") == "true"
     is_idempotent = submit.idempotent if submit.HasField("idempotent") else is_marked
     return spec.atomic or MARK in spec.metadata or retries > 0 or is_idempotent
-
-
-def _still_waiting(job: sessions.Job) -> errors.StillRunning:
-    """The error for a job that needs the clock to move. Before a retry, it shows the tool's exception."""
-    hint = "in snakepit.testing, client.run_jobs(advance_s=…) advances the clock"
-    raised = job.result.error
-    if job.outcome != "raised" or raised.postpone:
-        return ops.still_running(job, hint)
-    job.reason += f", after it raised {raised.type}: {raised.message}"
-    error = ops.still_running(job, hint)
-    if raised.traceback:
-        error.add_note(raised.traceback.rstrip())
-    return error
 
 
 def _check_name(name: str) -> None:

@@ -12,15 +12,20 @@ from typing import Any
 
 from snakepit import errors
 from snakepit._client._ops.sessions import LONGEST_TTL
+from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._testing import _access, _commits, _support, _types
 from snakepit._testing._commits import Stored
+from snakepit._testing._subjects import Subjects
 from snakepit._testing._types import Value
 from snakepit._transport._methods import Method
+from snakepit.integrations._ownership import threads_of
 
 # The default of `limits.ttl_max_ms`.
 _TTL_MAX_S = 100 * 366 * 24 * 3600
+# The requests that still work in a session whose subject was erased.
+_WITHOUT_VALUES = ("InitializeSession", "CleanupSession", "Heartbeat", "SetAccess", "DeleteVariable")
 
 
 class Memory:
@@ -31,11 +36,14 @@ class Memory:
         # Jobs share it, because they are written together with variables.
         self.lock = threading.RLock()
         self.positions = itertools.count(1)
+        self.subjects = Subjects()
         self._handlers: dict[str, Callable[[Any, pb.ChangeCause], Any]] = {
             "Ping": self._ping,
             "InitializeSession": self._initialize_session,
             "CleanupSession": self._cleanup_session,
             "GetSession": self._get_session,
+            "ListSessions": self._list_sessions,
+            "ListSubjects": lambda _request, _cause: self.subjects.listing(),
             "Heartbeat": self._heartbeat,
             "GetVariable": self._get_variable,
             "GetVariables": self._get_variables,
@@ -57,7 +65,11 @@ class Memory:
         if handler is None:
             raise _support.refusal(method.name)
         with self.lock:
-            self._use(getattr(request, "session_id", ""))
+            session_id = getattr(request, "session_id", "")
+            if method.name not in _WITHOUT_VALUES:
+                self.check_not_erased(session_id)
+            if _support.NO_USE not in method.metadata:
+                self._use(session_id)
             return handler(request, cause)
 
     def age_sessions(self, seconds: float, busy: set[str]) -> None:
@@ -68,13 +80,17 @@ class Memory:
 
     def _use(self, session_id: str) -> None:
         """Restart a session's TTL. Warn if it was given one, and would have expired."""
-        session = self._sessions.get(session_id)
-        if session is None:
+        if (session := self._sessions.get(session_id)) is None:
             return
-        idle_s = time.monotonic() - session.used_s
-        session.used_s = time.monotonic()
-        if 0 < session.request.config.ttl_seconds < idle_s:
-            _support.warn(f"kept the session {session_id} beyond its TTL")
+        try:
+            _check_ttl(session)
+        finally:
+            session.used_s = time.monotonic()
+
+    def check_not_erased(self, session_id: str) -> None:
+        """Raise Refused if a session exists, and its subject was erased."""
+        if session_id in self._sessions and (refusal := self.subjects.refusal(session_id)):
+            raise refusal
 
     def require(self, session_id: str) -> None:
         """Raise SessionNotFoundError if there is no such session."""
@@ -105,9 +121,8 @@ class Memory:
     def _initialize_session(
         self, request: pb.InitializeSessionRequest, _: object
     ) -> pb.InitializeSessionResponse:
-        if request.subject and not request.session_id.startswith("sealed:"):
-            raise errors.Invalid("the id of a session with a subject must begin with sealed:")
         created = request.session_id not in self._sessions
+        self.subjects.admit(request.session_id, request.subject, is_new=created)
         if created:
             if request.ttl_is_minimum:
                 request.config.ttl_seconds = _TTL_MAX_S
@@ -116,26 +131,23 @@ class Memory:
 
     def _cleanup_session(self, request: pb.CleanupSessionRequest, _: object) -> pb.CleanupSessionResponse:
         session = self._sessions.pop(request.session_id, None)
+        for thread_id in threads_of(request.session_id, session.variables if session else (), self._metadata):
+            del self._sessions[thread_id]
         return pb.CleanupSessionResponse(
             success=True, resources_cleaned=1 + len(session.variables) if session else 0
         )
 
+    def _metadata(self, session_id: str) -> dict[str, str]:
+        return dict(self._sessions[session_id].request.metadata) if session_id in self._sessions else {}
+
     def _get_session(self, request: pb.GetSessionRequest, _: object) -> pb.GetSessionResponse:
-        session = self.find(request.session_id)
-        ttl_s = session.request.config.ttl_seconds
-        response = pb.GetSessionResponse(
-            session_id=request.session_id,
-            metadata=session.request.metadata,
-            config=session.request.config,
-            ttl_seconds=ttl_s,
-            variable_count=len(session.variables),
-            update_count=sum(variable.version for variable in session.variables.values()),
-            revision=session.revision,
-            subject=session.request.subject,
-        )
-        response.created_at.FromDatetime(session.created_at)
-        response.expires_at.FromDatetime(datetime.now(UTC) + timedelta(seconds=ttl_s))
-        return response
+        return _describe(self.find(request.session_id))
+
+    def _list_sessions(self, request: cluster.ListSessionsRequest, _: object) -> cluster.ListSessionsResponse:
+        found = [session for _, session in sorted(self._sessions.items()) if _is_selected(session, request)]
+        for session in found:
+            _check_ttl(session)
+        return cluster.ListSessionsResponse(sessions=map(_describe, found))
 
     def _heartbeat(self, request: pb.HeartbeatRequest, _: object) -> pb.HeartbeatResponse:
         session = self._sessions.get(request.session_id)
@@ -293,6 +305,39 @@ class Memory:
         if not _access.allows(variable, "read", cause):
             _omit_value(response.variable)
         return response
+
+
+def _describe(session: Stored) -> pb.GetSessionResponse:
+    ttl_s = session.request.config.ttl_seconds
+    response = pb.GetSessionResponse(
+        session_id=session.request.session_id,
+        metadata=session.request.metadata,
+        config=session.request.config,
+        ttl_seconds=ttl_s,
+        variable_count=len(session.variables),
+        update_count=sum(variable.version for variable in session.variables.values()),
+        revision=session.revision,
+        subject=session.request.subject,
+    )
+    response.created_at.FromDatetime(session.created_at)
+    response.expires_at.FromDatetime(datetime.now(UTC) + timedelta(seconds=ttl_s))
+    return response
+
+
+def _is_selected(session: Stored, request: cluster.ListSessionsRequest) -> bool:
+    created_ms = round(session.created_at.timestamp() * 1000)
+    return (
+        _access.matches(request.pattern or "*", session.request.session_id)
+        and dict(request.metadata).items() <= dict(session.request.metadata).items()
+        and request.created_after_ms <= created_ms
+        and (not request.created_before_ms or created_ms < request.created_before_ms)
+        and request.idle_ms_min <= (time.monotonic() - session.used_s) * 1000
+    )
+
+
+def _check_ttl(session: Stored) -> None:
+    if 0 < session.request.config.ttl_seconds < time.monotonic() - session.used_s:
+        _support.warn(f"kept the session {session.request.session_id} beyond its TTL")
 
 
 def _omit_value(variable: pb.Variable) -> None:

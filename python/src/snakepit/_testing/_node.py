@@ -15,6 +15,7 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.cluster_v1_pb2 import ListToolsRequest, ListToolsResponse
 from snakepit._proto.session_v1_pb2 import (
     CommitRequest,
+    EraseSubjectRequest,
     GetJobRequest,
     GetStepRequest,
     PutStepRequest,
@@ -108,6 +109,8 @@ class Node:
     def _answer_about_state(self, method: Method[Q, A], request: Q, cause: pb.ChangeCause) -> Any:
         if method.name == _methods.PLAN_RETRY.name and isinstance(request, RerunJobRequest):
             return self.jobs.plan_retry(request)
+        if isinstance(request, EraseSubjectRequest):
+            return self.jobs.erase_subject(request.subject)
         if method.service == _methods.JOBS:
             return self.jobs.answer(request, cause)
         if isinstance(request, pb.CleanupSessionRequest):
@@ -128,6 +131,7 @@ class Node:
 
     def _route(self, request: pb.ExecuteToolRequest) -> pb.ToolSpec | None:
         """The tool of a call. Raises NotFound if the call names another pool, and Invalid for a clash."""
+        self._memory.check_not_erased(request.session_id)
         spec = self._worker.find(request.tool_name)
         if spec is not None:
             check_keywords(request.parameters_if_declared, spec)
@@ -232,7 +236,8 @@ class Node:
         return self.jobs.stream(job, is_call=True, ends_job=not (has_key or _is_limited(spec)))
 
     def close(self) -> None:
-        """Clean up the adapter."""
+        """Start no more jobs, and clean up the adapter."""
+        self.jobs.close()
         self._worker.close()
 
     def transport(self, invocation: Invocation) -> Endpoints:

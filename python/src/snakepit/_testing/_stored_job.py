@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -9,12 +11,16 @@ from snakepit import errors
 from snakepit._client._ops import jobs as ops
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._proto.events_v1_pb2 import JobEntryRecorded
 from snakepit._running import StopRequest
 from snakepit._testing._job_streams import Items
 from snakepit._testing._journals import Journal
+from snakepit._values import _encoding
 from snakepit.worker._calls import _key_reads
 
 _STEPS_MAX: Final = 2000
+# How a node sends a journal entry's result that it can't decrypt.
+_ENCRYPTED: Final = b"snakepit-sealed/"
 
 
 @dataclass(eq=False)
@@ -55,6 +61,8 @@ class Stored:
     retried: tuple[int, ...] = ()
     # What the worker has warned about in the latest attempt.
     warning: str = ""
+    # The exception for which it was last scheduled to run again.
+    raised: pb.ToolError | None = None
 
     @property
     def id(self) -> str:
@@ -79,6 +87,12 @@ class Stored:
         """The response to a request about a step of this job."""
         stored = self.steps.get(request.digest)
         if isinstance(request, sessions.GetStepRequest):
+            if stored is not None and not stored.HasField("result"):
+                raise errors.Refused(
+                    "a step can't be replayed, because it has read a sealed session whose subject has been "
+                    "erased since",
+                    hint="read each subject in a job of its own, or in a step that returns None",
+                )
             return stored or sessions.GetStepResponse()
         if stored is None and len(self.steps) >= _STEPS_MAX:
             message = f"job {self.id} has stored {_STEPS_MAX} steps, which is the limit"
@@ -89,6 +103,30 @@ class Stored:
             if request.step != _key_reads.RECORD:
                 self.timeline.append(sessions.JobStep(name=request.step, attempt=self.shown.attempt))
         return sessions.PutStepResponse(existed=stored is not None)
+
+    def failure(self) -> tuple[str, str] | None:
+        """The summary and traceback of the exception for which it, or one of its steps, is retried."""
+        for stored in reversed(self.journal.retries.values()):
+            entry = JobEntryRecorded.FromString(stored.entry)
+            if entry.outcome == "raised":
+                summary = _encoding.decode(sessions.StepResult.FromString(entry.result).value)
+                return summary, json.loads(entry.state.partition(b"\n")[2]).get("traceback", "")
+        if self.raised is None:
+            return None
+        return f"{self.raised.type}: {self.raised.message}", self.raised.traceback
+
+    def erase_reads(self, session_ids: Collection[str]) -> None:
+        """Destroy the stored outcomes of the steps and operations that have read one of these sessions."""
+        if not (erased := set(session_ids)):
+            return
+        for step in self.steps.values():
+            if erased.intersection(step.sources):
+                step.ClearField("result")
+        for stored in self.journal.entries:
+            entry = JobEntryRecorded.FromString(stored.entry)
+            if erased.intersection(json.loads(entry.state.partition(b"\n")[0]).get("sources", ())):
+                entry.result = _ENCRYPTED
+                stored.entry = entry.SerializeToString()
 
     def check_own_name(self, request: sessions.CommitRequest, *, ends_job: bool) -> None:
         """Raise Invalid if the job submits its own name. Only the commit that ends it can pass it on."""

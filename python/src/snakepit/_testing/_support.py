@@ -33,6 +33,9 @@ FIELDS: Final = {
     "SessionConfig": "ttl_seconds enable_caching cache_ttl_seconds",
     "CleanupSessionRequest": "session_id force",
     "GetSessionRequest": "session_id",
+    "ListSessionsRequest": "page_size pattern metadata created_after_ms created_before_ms idle_ms_min",
+    "EraseSubjectRequest": "subject",
+    "ListSubjectsRequest": "page_size",
     "HeartbeatRequest": "session_id ttl_seconds",
     "GetVariableRequest": f"{_VARIABLE} bypass_cache allow_unsent",
     "BatchGetVariablesRequest": "session_id variable_identifiers include_metadata bypass_cache allow_unsent",
@@ -85,14 +88,19 @@ FIELDS: Final = {
     "Signal": "variable by position",
     "StepResult": "value binary_value",
 }
+# A request with this header doesn't count as a use of its session.
+NO_USE: Final = ("x-snakepit-use", "no")
 _HEADERS: Final = (
     _methods.PRINCIPAL,
     _methods.REQUEST_ID,
     _methods.CONSISTENCY,
     _methods.ARRAYS,
+    NO_USE[0],
+    # These need no code, because there are no users, locks, lost responses or jobs of earlier releases.
     "x-snakepit-sessions",
-    # Sessions never expire in memory.
-    "x-snakepit-use",
+    _methods.OPTIMIZATION_ID,
+    _methods.REPEAT,
+    _methods.DEFAULTS,
 )
 # Most call options travel in the request's metadata, next to the caller's own keys.
 _UNSUPPORTED_CALL_OPTIONS: Final = {option.name for option in dataclasses.fields(CallOptions)} - {

@@ -58,6 +58,8 @@ class Worker:
         # The job that runs now. There is at most one.
         self._attempt: Invocation | None = None
         self._unsafe_replays: list[str] = []
+        # The running calls whose output is captured, by sequence.
+        self._capturing: dict[int, bool] = {}
         self._closed = threading.Event()
 
     def start(self) -> None:
@@ -152,7 +154,8 @@ class Worker:
             self._streams.pop(invocation.sequence)
             stream.received.put(result)
 
-        threading.Thread(target=run, name=f"snakepit-{request.tool_name}", daemon=True).start()
+        context, name = contextvars.copy_context(), f"snakepit-{request.tool_name}"
+        threading.Thread(target=context.run, args=(run,), name=name, daemon=True).start()
         return stream
 
     def post(self, chunk: Chunk) -> None:
@@ -190,15 +193,23 @@ class Worker:
         """Clean up the adapter."""
         for stream in list(self._streams.values()):
             stream.cancel()
+        # The job of an abandoned stream may never return once its event loop is gone.
+        for sequence in list(self._capturing):
+            self._stop_capturing(sequence)
         with intercepting(self._node.intercept, self._closed):
             self._resources.close()
 
     def _run_with_output(self, invocation: Invocation) -> Result:
         # Test runners replace the standard streams between tests, so ours can't stay installed.
         process_hooks.install()
+        self._capturing[invocation.sequence] = True
         try:
             return self._run(invocation)
         finally:
+            self._stop_capturing(invocation.sequence)
+
+    def _stop_capturing(self, sequence: int) -> None:
+        if self._capturing.pop(sequence, False):
             process_hooks.uninstall()
 
     def _run(self, invocation: Invocation) -> Result:

@@ -21,7 +21,7 @@ from snakepit._transport._histories import Histories
 from snakepit._transport._methods import A, Headers, Metadata, Method, Q
 from snakepit._transport._nodes import Nodes, may_follow
 from snakepit._transport._watchdog import Interrupt, Watchdog
-from snakepit.errors import Invalid, SnakepitError
+from snakepit.errors import Invalid, SnakepitError, StreamInterrupted
 
 NO_ENDPOINTS: Final = "name at least one node, for example 127.0.0.1:7001"
 # The streams whose readers always resume on another node.
@@ -101,6 +101,10 @@ class BaseEndpoints(ABC):
         The in-memory node gets them in order, so that tests are deterministic.
         """
         return self._has_answered
+
+    def explain(self, error: StreamInterrupted) -> StreamInterrupted:
+        """The error to raise for a restart or a gap. Only the in-memory node can add its cause."""
+        return error
 
     def budget_s(self, method: Method[Any, Any], timeout_s: float | None) -> float:
         """The time limit of a request: `timeout_s`, or the default if None. It may be infinite for tools."""

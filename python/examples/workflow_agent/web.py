@@ -1,6 +1,7 @@
 """The backend. It keeps no state, so you can restart it or run several copies."""
 
 import json
+import logging
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Annotated
@@ -65,10 +66,13 @@ async def follow(session: Chat) -> EventSourceResponse:
     """
 
     async def events() -> AsyncIterator[ServerSentEvent]:
-        async with session.watch("chat", drafts=True, jobs=True) as watch:
-            async for update in watch:
-                kind, data = describe(update)
-                yield ServerSentEvent(json.dumps(data), event=kind)
+        try:
+            async with session.watch("chat", drafts=True, jobs=True) as watch:
+                async for update in watch:
+                    kind, data = describe(update)
+                    yield ServerSentEvent(json.dumps(data), event=kind)
+        except errors.SnakepitError as error:
+            logging.getLogger(__name__).warning("the page has to reconnect: %s", error)
 
     # The default ping is a comment, which keeps a proxy's connection open, but which the page can't see.
     return EventSourceResponse(

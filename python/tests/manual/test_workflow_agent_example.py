@@ -208,7 +208,7 @@ def test_reloads_a_broken_stream_an_approval_and_a_follow_up(tabs, site) -> None
     page.get_by_role("button", name="Approve").dblclick()
     whole = [*ASKED, "When will it arrive?", *REFUNDED, f"{ABOUT} {ACCEPTED}"]
     shows(tabs, *whole, is_idle=True)
-    expect(page.get_by_role("alert")).to_have_text(["", ""])
+    expect(page.get_by_role("alert")).to_have_text("")
     page.reload()
     shows(tabs, *whole, is_idle=True)
     session = session_of(site, page)
@@ -290,10 +290,10 @@ def test_the_page_reconnects_after_silence_and_after_error_statuses(tabs, site) 
     with page.expect_response("**/answers/*"):
         page.get_by_role("button", name="Approve").click()
     shows(tabs[1:], *ASKED, *REFUNDED, ABOUT, is_idle=True)
-    expect(page.get_by_role("alert")).to_have_text(["Connection lost. Reconnecting…", ""])
+    expect(page.get_by_role("alert")).to_have_text("Connection lost. Reconnecting…")
     page.unroute("**/events")
     shows(tabs, *ASKED, *REFUNDED, ABOUT, is_idle=True)
-    expect(page.get_by_role("alert")).to_have_text(["", ""])
+    expect(page.get_by_role("alert")).to_have_text("")
 
 
 def test_ctrl_c_ends_the_backend_while_a_tab_is_open(site, tmp_path: Path) -> None:

@@ -149,8 +149,12 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
             }
             match rewrite.record {
                 Some(record) => note!(
-                    "the last removal follows the rules, and the other {} events are identical in both logs\nhint: keep a new checkpoint from `snakepit log checkpoint`",
-                    record.old_size - record.events
+                    "the last removal follows the rules, and the other {} events are identical in both logs{}\nhint: keep a new checkpoint from `snakepit log checkpoint`",
+                    record.old_size - record.events,
+                    match record.calls {
+                        0 => "",
+                        _ => ", apart from the removed call records",
+                    }
                 ),
                 None => note!("nothing was removed from the old log, and the new one continues it"),
             }

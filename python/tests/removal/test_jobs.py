@@ -1,10 +1,14 @@
-"""Finished jobs without a session are removed, and the open ones beside them finish once."""
+"""A removal takes single jobs out of a shared session, and single calls out of a shared batch."""
 
 from __future__ import annotations
+
+import dataclasses
 
 import pytest
 
 from snakepit import errors
+from snakepit.verify import _receipt
+from snakepit.verify._fault import Fault
 from tests.jobs.nodes import pool_of, state_at_end
 from tests.markers.compressed import in_files, mark
 from tests.removal import job_tools
@@ -67,5 +71,28 @@ def test_finished_jobs_are_gone_and_open_ones_finish_once(site: Site) -> None:
         site.json("log", "export", "--out", file, *options)
         assert verified(site, file)["removals"]
         site.run("log", "verify", file, "--key", site.key)
+    with (site.folder / "receipt.jsonl").open("rb") as receipt:
+        statement = _receipt.verify(receipt, [], {}).statement
+        receipt.seek(0)
+        receipt.readline()
+        with pytest.raises(Fault, match="no record of a removal"):
+            _receipt._check_events(receipt, dataclasses.replace(statement, removals=()), None)
     site.json("backup", "backup")
     assert in_files({*GONE, "kept"}, *site.stop(), site.folder / "backup") == {"kept"}
+
+
+def test_removing_one_customer_keeps_the_call_records_of_another(site: Site) -> None:
+    site.found("old")
+    with site.connect() as client:
+        client.put_pool("mail", pool_of(job_tools, 1) | {"journal": "outcome"})
+        ann, bob = client.create_session("ann"), client.create_session("bob")
+        for number in range(44):
+            client.call_with("mail", {"to": ""}, ann if number % 11 == 5 else bob)
+        wait_until(lambda: len(site.json("calls", "--limit", 0)) == 44)
+        ann.delete_session()
+    [old] = site.stop()
+    assert site.restore("new", old, "--remove-session", "ann")["removal"]["record"]["calls"] > 0
+    assert [len(site.json("calls", "--session", it, "--limit", 0)) for it in ("ann", "bob")] == [0, 40]
+    assert "apart from the removed call records" in site.text("log", "verify", "--rewrite-of", old)
+    site.json("log", "export", "--out", "whole.jsonl")
+    assert verified(site, "whole.jsonl")["removals"][0]["calls"] > 0

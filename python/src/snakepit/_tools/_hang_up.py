@@ -12,12 +12,24 @@ import inspect
 import socket
 import sys
 import threading
+from collections.abc import Callable
+from contextvars import ContextVar
 from types import GeneratorType
 from typing import Any, Final
+
+from snakepit import _threads
+from snakepit._running import StopRequest
 
 # Any other request may have side effects, so it runs to its end.
 _STREAM_TYPES: Final = ("text/event-stream", "application/x-ndjson")
 _POLL_S: Final = 0.1
+
+# Set while `until_stopped` waits for an item. A framework's threads inherit it.
+stop_scope: Final[ContextVar[StopRequest | None]] = ContextVar("snakepit_stop_scope", default=None)
+
+
+class Abandoned(BaseException):
+    """Unwinds code in a `stop_scope` after the stop. It is no `Exception`, so that nothing retries it."""
 
 
 def hang_up(reader: threading.Thread) -> None:
@@ -35,6 +47,28 @@ def watch(reader: threading.Thread) -> None:
     while reader.is_alive():
         hang_up(reader)
         reader.join(_POLL_S)
+
+
+def hang_up_on_stop(request: StopRequest) -> Callable[[], None]:
+    """End the streams that this thread reads after a stop, until you call the returned function."""
+    reader, has_ended = threading.current_thread(), threading.Event()
+
+    def keep_hanging_up() -> None:
+        while not has_ended.is_set() and reader.is_alive():
+            hang_up(reader)
+            has_ended.wait(_POLL_S)
+
+    def listener() -> None:
+        _threads.start("closer", keep_hanging_up)
+
+    def end() -> None:
+        has_ended.set()
+        request.listeners.remove(listener)
+
+    request.listeners.append(listener)
+    if request.is_set:
+        listener()
+    return end
 
 
 def streams_in(value: Any) -> list[Any]:

@@ -17,7 +17,7 @@ from typing import Any, TypeVar, overload
 from snakepit import _threads
 from snakepit._running import StopRequest, current, workflow_body, workflow_step
 from snakepit._tools import _django
-from snakepit._tools._hang_up import hang_up, streams_in, watch
+from snakepit._tools._hang_up import Abandoned, hang_up, stop_scope, streams_in, watch
 from snakepit._tools._interruptible import InterruptibleReader
 
 T = TypeVar("T")
@@ -219,12 +219,13 @@ async def _read_async(stream: Any, request: StopRequest) -> abc.AsyncGenerator[A
         while not request.is_set:
             waiting = asyncio.current_task(loop)
             earlier_cancels = 0 if waiting is None else waiting.cancelling()
+            scope = stop_scope.set(request)
             try:
                 if items is None:
                     stream = stream if isinstance(stream, AsyncIterable) else await stream
                     items = aiter(stream)
                 item = await anext(items)
-            except StopAsyncIteration:
+            except (StopAsyncIteration, Abandoned):
                 return
             except asyncio.CancelledError:
                 if interrupted is None or interrupted.cancelling() > earlier_cancels + 1:
@@ -237,6 +238,9 @@ async def _read_async(stream: Any, request: StopRequest) -> abc.AsyncGenerator[A
                 return
             finally:
                 waiting = None
+                # The garbage collector closes a pending coroutine in another context.
+                with contextlib.suppress(ValueError):
+                    stop_scope.reset(scope)
                 if interrupted is not None:
                     interrupted.uncancel()
             yield item
@@ -266,8 +270,19 @@ def _read_stoppable(stream: Iterable[T], request: StopRequest) -> Iterator[T]:
     """Like `_read`, but a stop also closes the provider's stream inside a generator."""
     items = _read(stream)
     try:
-        # `yield from` would close the generator before we can look into it.
-        for item in items:  # noqa: UP028
+        while True:
+            scope = stop_scope.set(request)
+            try:
+                item = next(items)
+            except StopIteration:
+                return
+            except (Abandoned, Exception):
+                # A library may turn the stop into an error of its own.
+                if request.is_set:
+                    return
+                raise
+            finally:
+                stop_scope.reset(scope)
             yield item
     finally:
         for part in (items, *(streams_in(items) if request.is_set else ())):

@@ -27,6 +27,7 @@ with needs_extra("langgraph"):
     from langgraph.checkpoint.serde.base import SerializerProtocol
     from langgraph.store.base import BaseStore, Op, Result
 
+from snakepit.integrations._approvals import run_turn
 from snakepit.integrations._checkpoints import delta, records, rewrite
 from snakepit.integrations._checkpoints.listing import Listing
 from snakepit.integrations._checkpoints.lists import Entry, Lists
@@ -34,13 +35,22 @@ from snakepit.integrations._checkpoints.records import Query
 from snakepit.integrations._checkpoints.serializer import Serializer
 from snakepit.integrations._checkpoints.threads import Threads, while_in_use
 from snakepit.integrations._memories import Memories
+from snakepit.integrations._model_requests import SnakepitModel
 from snakepit.integrations._turns import astream_turn, aturn_input, turn_input
 
 if TYPE_CHECKING:
     # Since langgraph-checkpoint 4.1.
     from langgraph.checkpoint.base import DeltaChannelHistory
 
-__all__ = ["SnakepitSaver", "SnakepitStore", "astream_turn", "aturn_input", "turn_input"]
+__all__ = [
+    "SnakepitModel",
+    "SnakepitSaver",
+    "SnakepitStore",
+    "astream_turn",
+    "aturn_input",
+    "run_turn",
+    "turn_input",
+]
 
 
 class _Clients:
@@ -84,6 +94,9 @@ class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
     `endpoints`, `principal` and `timeout_s` work as in `snakepit.connect`. A thread expires `ttl_s` seconds
     after its last use, which defaults to the cluster's maximum TTL. Checkpoints share unchanged values and
     list items, so a chat's storage grows only by its new messages.
+
+    Deleting the session whose id is `thread_id` deletes the thread too. With a `prefix` that the id doesn't
+    begin with, that requires that a tool of the session has written to the thread.
     """
 
     def __init__(

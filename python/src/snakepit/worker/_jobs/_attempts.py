@@ -90,6 +90,8 @@ def wait_for_provider(error: BaseException, invocation: Invocation) -> Unfinishe
     is_stopped = invocation.stop_request is not None and invocation.stop_request.is_set
     if invocation.job is None or invocation.entry.is_workflow or is_stopped:
         return None
+    # LangChain's callbacks can only mark an error.
+    error = vars(error).get("provider_busy", error)
     if not (answer := _provider_waits.answer_of(leaves(error), invocation)):
         return None
     wishes = ToolError()

@@ -1,0 +1,119 @@
+"""Runs each call of a `ToolNode` as a LangGraph task, so that it has its own result and its own interrupts.
+
+LangGraph saves a node only as a whole. So a retry or a resumed interrupt would repeat the calls that had
+finished, and an approval could go to whichever call asks first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import copy
+import inspect
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from langchain_core.runnables import RunnableConfig
+from langgraph.config import get_config
+from langgraph.errors import GraphInterrupt
+from langgraph.func import task
+from langgraph.prebuilt import ToolNode
+from langgraph.pregel import Pregel
+
+from snakepit.errors import Refused
+
+# `wrap_tool_call` is public, but a task's identity is its position, and that hook runs in no fixed order.
+_PRIVATE: Final = ("_parse_input", "_combine_tool_outputs", "_func", "_afunc")
+_TASK: Final = "tool_call"
+
+
+def split_tool_nodes(graph: Any) -> None:
+    """Wrap each `ToolNode` in a graph, its subgraphs, and the graphs that its tools refer to."""
+    for node in getattr(graph, "nodes", {}).values():
+        for subgraph in node.subgraphs:
+            split_tool_nodes(subgraph)
+        bound = _unwrap(node)
+        if type(bound) is ToolNode and getattr(bound.func, "__self__", None) is bound:
+            split = _Split(bound)
+            bound.func, bound.afunc = split.run, split.run_async
+            for agent in _graphs_in_tools(bound):
+                split_tool_nodes(agent)
+
+
+def _unwrap(node: Any) -> Any:
+    """What a node runs, without `with_fallbacks` and `with_config`."""
+    inner = getattr(node, "runnable", None) or getattr(node, "bound", None)
+    return node if inner is None else _unwrap(inner)
+
+
+def _graphs_in_tools(node: ToolNode) -> Iterator[Pregel[Any]]:
+    for tool in node.tools_by_name.values():
+        for function in filter(None, (getattr(tool, "func", None), getattr(tool, "coroutine", None))):
+            # A tool can be any callable, and a variable of its closure may be unset.
+            with contextlib.suppress(TypeError, ValueError):
+                found = inspect.getclosurevars(inspect.unwrap(function))
+                values = (*found.globals.values(), *found.nonlocals.values())
+                yield from (it for it in values if issubclass(type(it), Pregel))
+
+
+class _Split:
+    """The functions of a wrapped node."""
+
+    def __init__(self, node: Any) -> None:
+        if missing := [name for name in _PRIVATE if not hasattr(node, name)]:
+            problem = f"this version of LangGraph has no ToolNode.{missing[0]}"
+            raise Refused(problem, hint="upgrade Snakepit, or install an earlier langgraph-prebuilt")
+        self._node = node
+
+    def run(self, state: Any, config: RunnableConfig, **options: Any) -> Any:
+        calls, shape = self._calls(state, config)
+        if not calls:
+            return self._node._func(state, config, **options)
+
+        def run_one(call: Any) -> Any:
+            return self._only(call, shape)._func(state, get_config(), **options)
+
+        futures = [_start(run_one, call) for call in calls]
+        return self._combine([it.exception() or it.result() for it in futures], shape)
+
+    async def run_async(self, state: Any, config: RunnableConfig, **options: Any) -> Any:
+        calls, shape = self._calls(state, config)
+        if not calls:
+            return await self._node._afunc(state, config, **options)
+
+        async def run_one(call: Any) -> Any:
+            return await self._only(call, shape)._afunc(state, get_config(), **options)
+
+        futures = [_start(run_one, call) for call in calls]
+        return self._combine(await asyncio.gather(*futures, return_exceptions=True), shape)
+
+    def _calls(self, state: Any, config: RunnableConfig) -> tuple[list[Any], str]:
+        """The calls that need a task each, and the shape of the node's input."""
+        scratchpad = config.get("configurable", {}).get("__pregel_scratchpad")
+        # Releases before 0.11.0 ran the node as one task, so its pending interrupts are the node's own.
+        # And with limited concurrency, the waiting node could hold the slot that its tasks need.
+        if scratchpad is None or scratchpad.resume or config.get("max_concurrency"):
+            return [], ""
+        calls, shape = self._node._parse_input(state)
+        return calls if len(calls) > 1 else [], shape
+
+    def _only(self, call: Any, shape: str) -> Any:
+        """A copy of the node that runs one call, and returns its raw output."""
+        node = copy.copy(self._node)
+        node._parse_input = lambda _: ([call], shape)
+        node._combine_tool_outputs = lambda outputs, _: outputs[0]
+        return node
+
+    def _combine(self, outcomes: Sequence[Any], shape: str) -> Any:
+        """Every call has ended by now, so an error interrupts none of them."""
+        raised = [it for it in outcomes if isinstance(it, BaseException)]
+        for error in raised:
+            if not isinstance(error, GraphInterrupt):
+                raise error
+        if raised:
+            raise GraphInterrupt([interrupt for error in raised for interrupt in error.args[0]])
+        return self._node._combine_tool_outputs(list(outcomes), shape)
+
+
+def _start(function: Any, call: Any) -> Any:
+    return task(name=_TASK)(function)(call)

@@ -1,0 +1,345 @@
+"""What only LangGraph needs for the laws in `test_framework_laws.py`."""
+
+import contextlib
+import threading
+import uuid
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+from langchain.agents import create_agent
+from langgraph.types import RetryPolicy, interrupt
+
+from snakepit import (
+    AsyncSession,
+    AsyncTransaction,
+    JobOptions,
+    RetryLater,
+    Session,
+    durable,
+    errors,
+    testing,
+    workflow,
+)
+from snakepit.integrations.langgraph import (
+    SnakepitModel,
+    SnakepitSaver,
+    astream_turn,
+    run_turn,
+    turn_input,
+)
+from tests.frameworks import graph_stop_tools
+from tests.frameworks.adapter_langgraph import chat_model, config_of, react
+from tests.frameworks.provider import ANSWER, Cut, Hang, Provider, Refuse
+from tests.jobs.nodes import running
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import FOREVER_MS, WAIT_S
+
+BUSY = Refuse(429, {"Retry-After": "20"})
+sync_and_async = pytest.mark.parametrize("tool", ["invoke", "turn"])
+
+
+@pytest.fixture
+def provider():
+    with Provider() as provider:
+        yield provider
+
+
+@contextlib.contextmanager
+def serving(graph, *more, **options):
+    """A session of the in-memory client, whose tools `turn` and `invoke` run the graph."""
+
+    @durable(name="turn", serial=True, **options)
+    async def turn(
+        session: AsyncTransaction, content: Any, interrupt_id: str | None = None
+    ) -> AsyncIterator[str]:
+        async for token in astream_turn(graph, config_of(session), content, interrupt_id=interrupt_id):
+            yield token
+
+    @durable(name="invoke", serial=True, retries=options.get("retries", 0))
+    def invoke(session: Session, content: Any, interrupt_id: str | None = None) -> str:
+        config = config_of(session)
+        graph_input = turn_input(graph, config, content, interrupt_id=interrupt_id)
+        return graph.invoke(graph_input, config, durability="sync")["messages"][-1].text
+
+    @durable(name="pending")
+    def pending(session: Session) -> dict:
+        return {it.value["to"]: it.id for it in graph.get_state(config_of(session)).interrupts}
+
+    with testing.connect([turn, invoke, pending, *more]) as client:
+        yield client, client.create_session("chat")
+
+
+def sync_react(model, tools, **node_options):
+    def ask(state):
+        return {"messages": [model.invoke(state["messages"])]}
+
+    return react(ask, tools, **node_options).compile(SnakepitSaver())
+
+
+# --- 1. A stored answer is replayed only for the request that got it ---
+
+
+@pytest.mark.parametrize("part", ["content", "context", "customer"])
+def test_a_retry_with_another_request_is_blocked_until_its_part_is_ignored(provider, part):
+    graph = sync_react(chat_model("chat", provider.url), [])
+    code = {"content": "ann", "context": "ann", "customer": "ann", "ignore": []}
+
+    @durable(name="reply")
+    async def reply(session: AsyncSession) -> str:
+        config = {"configurable": {"thread_id": session.id, "customer": code["customer"]}}
+        turn = astream_turn(graph, config, code["content"], context=code["context"], ignore=code["ignore"])
+        text = "".join([token async for token in turn])
+        if code[part] == "ann":
+            code[part] = "bob"
+            raise RetryLater(0)
+        return text
+
+    with serving(graph, reply) as (_, session):
+        job = session.submit("reply")
+        with pytest.raises(errors.Refused, match=f"blocked.*turn.{part}"):
+            job.result()
+        code["ignore"] = [f"turn.{part}"]
+        assert (job.retry().result(), provider.names) == (ANSWER, ["lead 0"])
+
+
+@pytest.mark.parametrize("is_second_turn", [False, True])
+def test_a_chat_may_change_its_prompt_in_a_retry_but_not_run_a_second_turn(provider, is_second_turn):
+    graph = sync_react(chat_model("chat", provider.url), [])
+    prompts = ["bob", "ann"]
+
+    @durable(name="reply", serial=True)
+    def reply(session: Session) -> str:
+        config = config_of(session)
+        while prompts:
+            state = graph.invoke(turn_input(graph, config, prompts.pop()), config)
+            if prompts and not is_second_turn:
+                raise RetryLater(0)
+        return state["messages"][-1].text
+
+    outcome = (
+        pytest.raises(errors.Refused, match=r"turn\.content") if is_second_turn else contextlib.nullcontext()
+    )
+    with serving(graph, reply) as (_, session), outcome:
+        assert session.submit("reply").result() == ANSWER
+
+
+# --- 2. Only a whole answer is saved as whole ---
+
+
+@pytest.mark.parametrize("remedy", ["fallback", "retry policy", "node fails"])
+def test_text_that_the_graph_replaces_is_shown_once(provider, remedy):
+    model = chat_model("chat", provider.url)
+    failures = [ConnectionError()] if remedy == "node fails" else []
+
+    async def ask(state):
+        runnable = model.with_fallbacks([model]) if remedy == "fallback" else model
+        answer = await runnable.ainvoke(state["messages"])
+        if failures:
+            raise failures.pop()
+        return {"messages": [answer]}
+
+    policy = RetryPolicy(initial_interval=0.05, jitter=False, retry_on=Exception)
+    provider.fail("lead 0", *([] if failures else [Cut()]))
+    with serving(react(ask, [], retry_policy=policy).compile(SnakepitSaver())) as (_, session):
+        job = session.submit("turn", content="Go")
+        assert (job.result(), "".join(job.stream())) == (ANSWER, ANSWER)
+    assert provider.names == ["lead 0"] * 2
+
+
+def test_a_cut_stream_fails_without_astream_turn_too(provider):
+    provider.fail("lead 0", Cut())
+    with serving(sync_react(chat_model("chat", provider.url, streaming=True), []), retries=1) as (
+        client,
+        session,
+    ):
+        job = session.submit("invoke", content="Go")
+        client.run_jobs(advance_s=10)
+        assert (job.result(), provider.names) == (ANSWER, ["lead 0"] * 2)
+
+
+# --- 3. A provider's error gets the right wait ---
+
+
+@pytest.mark.parametrize("method", ["invoke", "ainvoke", "stream", "astream"])
+def test_a_wrapped_model_waits_inside_its_node(provider, method):
+    model, runs = SnakepitModel(chat_model("chat", provider.url)).bind_tools([]), []
+
+    def ask(state):
+        runs.append(method)
+        answer = getattr(model, method)(state["messages"])
+        return {"messages": [answer if method == "invoke" else sum(answer, next(answer))]}
+
+    async def ask_async(state):
+        runs.append(method)
+        answer = getattr(model, method)(state["messages"])
+        chunks = [await answer] if method == "ainvoke" else [it async for it in answer]
+        return {"messages": [sum(chunks[1:], chunks[0])]}
+
+    provider.fail("lead 0", *[BUSY] * 10)
+    graph = react(ask_async if method.startswith("a") else ask, []).compile(SnakepitSaver())
+    with serving(graph) as (_, session):
+        assert session.submit("turn", content="Go").result() == ANSWER
+    assert (len(runs), len(provider.requests)) == (1, 11)
+
+
+@pytest.mark.parametrize(("options", "requests"), [({}, 16), ({"idle_timeout_s": 100}, 3)])
+def test_a_long_wait_suspends_the_job(provider, options, requests):
+    provider.fail("lead 0", *[BUSY] * requests)
+    graph = create_agent(SnakepitModel(chat_model("chat", provider.url)), checkpointer=SnakepitSaver())
+    with serving(graph, **options) as (client, session):
+        job = session.submit("turn", content="Go")
+        client.run_jobs()
+        assert (len(provider.requests), "429: Busy" in job.status().reason) == (requests, True)
+        client.run_jobs(advance_s=21)
+        assert job.result() == ANSWER
+
+
+def test_a_fallback_takes_over_without_a_wait(provider):
+    first, second = (chat_model("chat", provider.url, name) for name in ("lead", "spare"))
+    provider.fail("lead 0", BUSY)
+    with serving(sync_react(SnakepitModel(first.with_fallbacks([second])), [])) as (_, session):
+        assert session.submit("turn", content="Go").result() == ANSWER
+    assert provider.names == ["lead 0", "spare 0"]
+
+
+# --- 4. A finished tool isn't repeated ---
+
+
+@sync_and_async
+@pytest.mark.parametrize("place", ["graph", "sub-agent"])
+def test_a_failed_call_does_not_repeat_the_others_of_its_node(provider, tool, place):
+    calls, has_failed = [], threading.Event()
+
+    def pay(to: str) -> str:
+        """Pay somebody. Cy's payment is still running when Bob's fails."""
+        calls.append(to)
+        if to == "bob" and not has_failed.is_set():
+            has_failed.set()
+            raise ConnectionError
+        assert to == "ann" or has_failed.wait(WAIT_S)
+        return f"paid {to}"
+
+    helper_model = chat_model("chat", provider.url, "helper")
+    helper = react(lambda state: {"messages": [helper_model.invoke(state["messages"])]}, [pay]).compile()
+
+    def delegate() -> str:
+        """Ask the helper."""
+        return helper.invoke({"messages": ["Pay"]})["messages"][-1].text
+
+    payments = [[("pay", {"to": it}) for it in ("ann", "bob", "cy")]]
+    provider.scripts = {"lead": payments if place == "graph" else [[("delegate", {})]], "helper": payments}
+    with serving(sync_react(chat_model("chat", provider.url), [pay, delegate]), retries=1) as (
+        client,
+        session,
+    ):
+        job = session.submit(tool, content="Go")
+        client.run_jobs(advance_s=10)
+        assert (job.result(), sorted(calls)) == (ANSWER, ["ann", "bob", "bob", "cy"])
+    assert ["paid ann", "paid bob", "paid cy"] in [it.results for it in provider.requests]
+
+
+# --- 5. A stop ends the provider's request ---
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    environment = {"HOME": str(tmp_path_factory.mktemp("home"))}
+    with running(1, graph_stop_tools, 1, slots=4, cancel_grace_ms=FOREVER_MS, env=environment) as nodes:
+        yield nodes
+
+
+@needs_nodes
+@pytest.mark.parametrize("tool", ["sync_stream", "on_main_thread", "async_turn"])
+def test_a_stop_ends_the_request_of_a_sync_node(nodes, provider, tool):
+    provider.fail("lead 0", Hang(lambda: None))
+    job = nodes.client.create_session(uuid.uuid4().hex).submit(tool, url=provider.url)
+    shown = ""
+    for token in job.stream():
+        shown += token
+        if token == "tablets, ":
+            job.stop()
+    assert provider.hung_up.wait(WAIT_S)
+    assert (shown, job.status().state, provider.names) == ("Take two tablets, ", "succeeded", ["lead 0"])
+
+
+@needs_nodes
+def test_a_stop_of_a_workflow_ends_the_request_of_its_turn(nodes, provider):
+    session = nodes.client.create_session(uuid.uuid4().hex)
+    provider.fail("lead 0", Hang(session.job("parent").stop))
+    session.submit("parent", url=provider.url, options=JobOptions(job_name="parent"))
+    assert provider.hung_up.wait(WAIT_S)
+
+
+# --- 6. An approval is a question ---
+
+
+def approvals(provider, paid):
+    """A graph with three calls in one node. Only Ann's needs no approval."""
+
+    def pay(to: str) -> str:
+        """Pay somebody."""
+        if to == "ann" or interrupt({"to": to}):
+            paid.append(to)
+        return "done"
+
+    provider.scripts["lead"] = [[("pay", {"to": it}) for it in ("ann", "bob", "cy")]]
+    return sync_react(chat_model("chat", provider.url), [pay])
+
+
+@sync_and_async
+def test_each_call_gets_its_own_approval(provider, tool):
+    paid = []
+    graph = approvals(provider, paid)
+    with serving(graph) as (_, session):
+        session.submit(tool, content="Go").result()
+        pending = session.submit("pending").result()
+        session.submit(tool, content=True, interrupt_id=pending["cy"]).result()
+        assert paid == ["ann", "cy"]
+        assert session.submit(tool, content=False, interrupt_id=pending["bob"]).result() == ANSWER
+    assert paid == ["ann", "cy"]
+
+
+def test_a_workflow_asks_for_each_interrupt(provider):
+    paid = []
+    graph = approvals(provider, paid)
+
+    @durable(name="child", serial=True)
+    async def child(
+        session: AsyncTransaction, content: Any, interrupt_id: str | None = None
+    ) -> AsyncIterator[str]:
+        async for token in astream_turn(graph, config_of(session), content, interrupt_id=interrupt_id):
+            yield token
+
+    @workflow(name="support")
+    async def support(session: AsyncSession) -> str:
+        return await run_turn(session, child, "Go", by="*", timeout_s=60)
+
+    with serving(graph, child, support) as (client, session):
+        assert not list(client.stream(child, client.create_session("typed"), content="Go"))
+        paid.clear()
+        job = session.submit("support")
+        for name in ("bob", "cy"):
+            client.run_jobs()
+            [question] = job.status().questions
+            assert question.value == {"to": name}
+            session.with_options(principal="staff").job(job.name).answer(question.id, name == "cy")
+        assert (job.result(), paid) == (ANSWER, ["ann", "cy"])
+
+
+def test_an_interrupt_from_before_the_node_was_split_can_be_answered(provider):
+    def pay(to: str) -> str:
+        """Pay somebody."""
+        return "paid" if to == "ann" or interrupt(to) else "rejected"
+
+    provider.scripts["lead"] = [[("pay", {"to": it}) for it in ("ann", "bob")]]
+    graph = sync_react(chat_model("chat", provider.url), [pay])
+
+    @durable(name="unsplit")
+    def unsplit(session: Session) -> str:
+        return graph.invoke({"messages": ["Go"]}, config_of(session))["__interrupt__"][0].id
+
+    with serving(graph, unsplit) as (_, session):
+        pending = session.submit("unsplit").result()
+        assert session.submit("turn", content=True, interrupt_id=pending).result() == ANSWER
+    assert provider.requests[-1].results == ["paid", "paid"]

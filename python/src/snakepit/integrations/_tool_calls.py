@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import copy
 import inspect
+import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -17,7 +18,6 @@ from langchain_core.runnables import RunnableConfig
 from langgraph.config import get_config
 from langgraph.errors import GraphInterrupt
 from langgraph.func import task
-from langgraph.prebuilt import ToolNode
 from langgraph.pregel import Pregel
 
 from snakepit.errors import Refused
@@ -29,11 +29,13 @@ _TASK: Final = "tool_call"
 
 def split_tool_nodes(graph: Any) -> None:
     """Wrap each `ToolNode` in a graph, its subgraphs, and the graphs that its tools refer to."""
+    # Only a graph that uses this package needs a version of it that fits the installed LangGraph.
+    tool_node = getattr(sys.modules.get("langgraph.prebuilt"), "ToolNode", None)
     for node in getattr(graph, "nodes", {}).values():
         for subgraph in node.subgraphs:
             split_tool_nodes(subgraph)
         bound = _unwrap(node)
-        if type(bound) is ToolNode and getattr(bound.func, "__self__", None) is bound:
+        if type(bound) is tool_node and not isinstance(getattr(bound.func, "__self__", None), _Split):
             split = _Split(bound)
             bound.func, bound.afunc = split.run, split.run_async
             for agent in _graphs_in_tools(bound):
@@ -46,7 +48,7 @@ def _unwrap(node: Any) -> Any:
     return node if inner is None else _unwrap(inner)
 
 
-def _graphs_in_tools(node: ToolNode) -> Iterator[Pregel[Any]]:
+def _graphs_in_tools(node: Any) -> Iterator[Pregel[Any]]:
     for tool in node.tools_by_name.values():
         for function in filter(None, (getattr(tool, "func", None), getattr(tool, "coroutine", None))):
             # A tool can be any callable, and a variable of its closure may be unset.
@@ -66,7 +68,7 @@ class _Split:
         self._node = node
 
     def run(self, state: Any, config: RunnableConfig, **options: Any) -> Any:
-        calls, shape = self._calls(state, config)
+        calls, shape = self._calls(state, config, options)
         if not calls:
             return self._node._func(state, config, **options)
 
@@ -77,7 +79,7 @@ class _Split:
         return self._combine([it.exception() or it.result() for it in futures], shape)
 
     async def run_async(self, state: Any, config: RunnableConfig, **options: Any) -> Any:
-        calls, shape = self._calls(state, config)
+        calls, shape = self._calls(state, config, options)
         if not calls:
             return await self._node._afunc(state, config, **options)
 
@@ -87,20 +89,22 @@ class _Split:
         futures = [_start(run_one, call) for call in calls]
         return self._combine(await asyncio.gather(*futures, return_exceptions=True), shape)
 
-    def _calls(self, state: Any, config: RunnableConfig) -> tuple[list[Any], str]:
+    def _calls(self, state: Any, config: RunnableConfig, options: dict[str, Any]) -> tuple[list[Any], str]:
         """The calls that need a task each, and the shape of the node's input."""
         scratchpad = config.get("configurable", {}).get("__pregel_scratchpad")
         # Releases before 0.11.0 ran the node as one task, so its pending interrupts are the node's own.
         # And with limited concurrency, the waiting node could hold the slot that its tasks need.
         if scratchpad is None or scratchpad.resume or config.get("max_concurrency"):
             return [], ""
-        calls, shape = self._node._parse_input(state)
+        # langgraph-prebuilt 1.0.1 also takes the store.
+        store = [options["store"]] if "store" in options else []
+        calls, shape = self._node._parse_input(state, *store)
         return calls if len(calls) > 1 else [], shape
 
     def _only(self, call: Any, shape: str) -> Any:
         """A copy of the node that runs one call, and returns its raw output."""
         node = copy.copy(self._node)
-        node._parse_input = lambda _: ([call], shape)
+        node._parse_input = lambda *_: ([call], shape)
         node._combine_tool_outputs = lambda outputs, _: outputs[0]
         return node
 

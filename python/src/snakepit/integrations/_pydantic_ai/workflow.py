@@ -17,6 +17,7 @@ from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering, Ins
 from pydantic_ai.models import Model
 
 from snakepit._tools._durable import mark_final, shared_key
+from snakepit._values._copying import Copier
 from snakepit.integrations._pydantic_ai import events, internals, mcp, results, runs
 from snakepit.integrations._pydantic_ai.deps import Tracker
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
@@ -245,7 +246,7 @@ class _Toolset(ai.WrapperToolset[Any]):
 
         async def execute() -> Any:
             own = dataclasses.replace(
-                isolated, usage=copy.deepcopy(isolated.usage), messages=copy.deepcopy(isolated.messages)
+                isolated, usage=copy.deepcopy(isolated.usage), messages=Copier().copy(isolated.messages)
             )
             try:
                 async with events.forward_emitted(self.run.options.event_stream_handler, own):

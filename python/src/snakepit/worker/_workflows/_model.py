@@ -161,14 +161,8 @@ class StepCode(Protocol):
     is_threaded: bool
     timeout_s: float | None
     context: contextvars.Context
-
-    def function(self) -> Any:
-        """Run one try."""
-        ...
-
-    def record(self, value: Any, /) -> Recorded:
-        """The stored form of what a try has returned."""
-        ...
+    function: Callable[[], Any]
+    record: Callable[[Any], Recorded]
 
 
 class Inputs(Protocol):

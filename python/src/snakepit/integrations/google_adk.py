@@ -75,6 +75,7 @@ class SnakepitSessionService(BaseSessionService):
 
     `cluster` is an `AsyncClient`, or the endpoints to create one from. A session expires `ttl_s` seconds
     after its last use. The default is the cluster's maximum TTL, which always applies to user and app state.
+    If a tool writes to an ADK session that has the id of its own session, deleting that one deletes both.
 
     ADK passes `uri` and `agents_dir` when you register the class in `services.yaml`. `uri` is a connection
     string with any scheme, and accepts the options `prefix` and `ttl_s`.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use serde::Serialize;
-use snakepit_machine::{Event, Payload, Removal, Rows, RowsExt as _};
+use snakepit_machine::{Event, Payload, Postponement, Removal, Rows, RowsExt as _};
 
 use crate::error::rows_error;
 use crate::removal::{Fate, Hold, Kind, Plan, Scope};
@@ -90,6 +90,8 @@ pub struct KeptJobs {
     pub consumed_signals: Vec<String>,
     /// Those on which a rate limit depended at the cut.
     pub rate_limited: Vec<String>,
+    /// The cron jobs that were open at the cut, and so keep the runs that had finished.
+    pub open_cron: BTreeSet<String>,
 }
 
 /// A session that still exists.
@@ -181,8 +183,14 @@ impl<'a> Tally<'a> {
             (_, Fate::Removed(Kind::Job)) | (Payload::EventRemoved(_), Fate::Unaffected) => {
                 *self.removed_events.entry(id.clone()).or_default() += 1;
             }
+            (Payload::JobPostponed(run), Fate::Kept(_)) if run.why == Postponement::Cron.name() => {
+                let hold = self.plan.hold_of(event)?;
+                kept.open_cron
+                    .extend(hold.map(|_| format!("{}@{id}", run.name)));
+            }
             (Payload::JobEnded(end), Fate::Kept(_)) => {
                 let job = || format!("{}@{id}", end.name);
+                kept.open_cron.remove(&job());
                 match self.plan.hold_of(event)? {
                     Some(Hold::Recent) => kept.recent += 1,
                     Some(Hold::Linked) => kept.linked.push(job()),

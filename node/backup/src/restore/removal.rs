@@ -72,7 +72,7 @@ impl<'a> RemovalReport<'a> {
             "removed"
         };
         let mut lines = vec![match record {
-            None => format!("{verb} no events, because nothing had ended before {cut}"),
+            None => format!("{verb} no events, because nothing from before {cut} can be removed"),
             Some(record) => format!(
                 "{verb} {} of {}, for what had ended before {cut}:",
                 record.events,
@@ -238,6 +238,13 @@ fn kept_jobs(jobs: &KeptJobs) -> Vec<String> {
             ));
         }
     }
+    if !jobs.open_cron.is_empty() {
+        lines.push(format!(
+            "kept all runs of {} that had not ended: {}",
+            counted(jobs.open_cron.len() as u64, "cron job"),
+            some_of(&jobs.open_cron)
+        ));
+    }
     lines
 }
 
@@ -246,4 +253,31 @@ fn items(kinds: &[(u64, &str)]) -> Vec<String> {
     let kinds = kinds.iter().filter(|(count, _)| *count > 0);
     let lines = kinds.map(|(count, kind)| format!("  {} {kind}", counted(*count, "event")));
     lines.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_without_removed_events_names_what_has_ended_but_stays() {
+        let mut rewrite = Rewrite::default();
+        rewrite.kept.finished_jobs = KeptJobs {
+            recent: 2,
+            open_cron: ["digest@jobs:ada".to_owned()].into(),
+            ..KeptJobs::default()
+        };
+        let report = RemovalReport {
+            scope: &Scope::default(),
+            rewrite: &rewrite,
+            is_dry_run: false,
+        };
+        let lines = report.lines();
+        assert!(lines[0].ends_with("can be removed"), "{lines:?}");
+        assert!(lines[1].starts_with("kept 2 finished jobs"), "{lines:?}");
+        assert_eq!(
+            lines[2],
+            r#"kept all runs of 1 cron job that had not ended: "digest@jobs:ada""#
+        );
+    }
 }

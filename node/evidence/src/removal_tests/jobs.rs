@@ -395,6 +395,28 @@ async fn signals_rate_limits_and_the_last_week_keep_jobs_and_answers() {
 }
 
 #[tokio::test]
+async fn the_report_names_the_cron_jobs_that_keep_their_runs() {
+    let cron = |name| SubmitJob {
+        cron: "0 0 * * *".into(),
+        start_ms: 1,
+        ..job(name)
+    };
+    let (_, rewrite) = rewritten(|it| {
+        it.running(JOBS, cron("open"), |row| vec![succeed(row)]);
+        it.running(TENANT, cron("of-tenant"), |row| vec![succeed(row)]);
+        it.running(JOBS, cron("ended"), |row| vec![succeed(row)]);
+        it.send(cancel(JOBS, "ended"));
+        it.running(JOBS, cron("recent"), |row| vec![succeed(row)]);
+        it.now_ms = now_ms() - DAY_MS;
+        it.send(cancel(JOBS, "recent"));
+    })
+    .await;
+    let kept = rewrite.kept.finished_jobs;
+    assert_eq!(Vec::from_iter(kept.open_cron), ["open@jobs:ada"]);
+    assert_eq!((rewrite.removed.jobs, kept.recent), (1, 1));
+}
+
+#[tokio::test]
 async fn a_later_removal_takes_the_rest_of_a_shared_session() {
     let (first, _) = rewritten(|it| it.cancelled(JOBS, job("done"))).await;
     let time_ms = first.read().head().time_ms;

@@ -37,6 +37,8 @@ pub(super) struct Node {
     pub children: u64,
     /// Identifies its shared session; 0 for the jobs of other sessions.
     pub session: u64,
+    /// Identifies the shared session of its user, which gets the jobs that it submits without a session.
+    pub user_session: u64,
     pub hold: Option<Hold>,
     pub is_serial: bool,
     pub is_in_line: bool,
@@ -45,13 +47,23 @@ pub(super) struct Node {
     pub guess_wake_ms: u64,
 }
 
-impl Entry<6> for Node {
-    fn from_numbers([previous, links, children, session, flags, guess_wake_ms]: [u64; 6]) -> Self {
+impl Entry<7> for Node {
+    fn from_numbers(numbers: [u64; 7]) -> Self {
+        let [
+            previous,
+            links,
+            children,
+            session,
+            user_session,
+            flags,
+            guess_wake_ms,
+        ] = numbers;
         Self {
             previous,
             links,
             children,
             session,
+            user_session,
             hold: HOLDS.into_iter().find(|hold| *hold as u64 == flags >> 2),
             is_serial: flags & 2 > 0,
             is_in_line: flags & 1 > 0,
@@ -59,7 +71,7 @@ impl Entry<6> for Node {
         }
     }
 
-    fn numbers(self) -> [u64; 6] {
+    fn numbers(self) -> [u64; 7] {
         let hold = self.hold.map_or(0, |hold| hold as u64);
         let flags = (hold << 2) | (u64::from(self.is_serial) << 1) | u64::from(self.is_in_line);
         [
@@ -67,6 +79,7 @@ impl Entry<6> for Node {
             self.links,
             self.children,
             self.session,
+            self.user_session,
             flags,
             self.guess_wake_ms,
         ]

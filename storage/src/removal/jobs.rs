@@ -99,7 +99,7 @@ impl Jobs {
             Payload::JobStepStored(body) if body.event > 0 => {
                 self.hold(body.submitted, Hold::Signal)?;
             }
-            Payload::JobEntryRecorded(body) => self.entry_recorded(body)?,
+            Payload::JobEntryRecorded(body) => self.entry_recorded(event.position, body)?,
             Payload::JobEnded(body) => self.ended(event, body, rows)?,
             _ => {}
         }
@@ -133,6 +133,7 @@ impl Jobs {
         let is_guess = body.serial && body.metadata.contains_key(SERIAL_GUESS);
         let node = Node {
             session: shared.map_or(0, |_| session_number(id)),
+            user_session: session_number(&jobs_session(&body.user)),
             is_serial: body.serial,
             guess_wake_ms: if is_guess {
                 wake_ms(event, body.due_ms)
@@ -159,7 +160,8 @@ impl Jobs {
         }
         let parent = self.job_of_call(&event.cause.call_id)?;
         self.graph.link_child(parent, job)?;
-        self.ids.set(&name_key(id, &body.name), [job]);
+        self.ids
+            .set(&name_key(session_number(id), &body.name), [job]);
         // No event says when a job that awaits others joins the line.
         if body.due_ms <= event.time_ms || !body.when_ended.is_empty() {
             self.join_line(id, job)?;
@@ -206,7 +208,7 @@ impl Jobs {
         Ok(())
     }
 
-    fn entry_recorded(&mut self, entry: &JobEntryRecorded) -> io::Result<()> {
+    fn entry_recorded(&mut self, position: u64, entry: &JobEntryRecorded) -> io::Result<()> {
         let job = entry.submitted;
         if entry.consumes_signal {
             self.hold(job, Hold::Signal)?;
@@ -221,10 +223,18 @@ impl Jobs {
         let line = entry.state.split(|byte| *byte == b'\n').next();
         let line = line.filter(|line| line.contains(&b'@'));
         let state = line.and_then(|line| serde_json::from_slice::<EntryState>(line).ok());
-        for id in state.iter().flat_map(|state| &state.jobs) {
-            if let Some((name, session_id)) = id.split_once('@') {
-                self.graph.link(job, self.named(session_id, name)?)?;
+        let ids = state.iter().flat_map(|state| &state.jobs);
+        for (name, session_id) in ids.filter_map(|id| id.split_once('@')) {
+            let session = match session_id {
+                "" => self.graph.node(job)?.user_session,
+                id => session_number(id),
+            };
+            let key = name_key(session, name);
+            // The entry can precede its request. Until a job has the name, the entry stands in as its earlier holder.
+            if self.lookup(&key)? == 0 {
+                self.ids.set(&key, [position]);
             }
+            self.graph.link(job, self.lookup(&key)?)?;
         }
         Ok(())
     }
@@ -317,7 +327,7 @@ impl Jobs {
     }
 
     fn named(&self, session_id: &str, name: &str) -> io::Result<u64> {
-        self.lookup(&name_key(session_id, name))
+        self.lookup(&name_key(session_number(session_id), name))
     }
 
     fn lookup(&self, key: &[u8]) -> io::Result<u64> {
@@ -328,6 +338,15 @@ impl Jobs {
 /// Whether a session has the id of a shared one.
 pub(crate) fn may_be_shared(session_id: &str) -> bool {
     session_id.starts_with(JOBS_PREFIX) || session_id.starts_with(SCHEDULES_PREFIX)
+}
+
+/// The session in which nodes store the jobs that a user submits without one. `user` is empty without a token.
+fn jobs_session(user: &str) -> String {
+    match user {
+        "" => format!("{JOBS_PREFIX}local"),
+        "local" => format!("{JOBS_PREFIX}local_"),
+        user => format!("{JOBS_PREFIX}{user}"),
+    }
 }
 
 /// Whether later jobs can supersede a job.
@@ -350,8 +369,8 @@ fn session_number(session_id: &str) -> u64 {
     u64::from_le_bytes(key.as_chunks().0[0]) | 1
 }
 
-fn name_key(session_id: &str, name: &str) -> [u8; 32] {
-    hashed_key(1, &[session_id, name])
+fn name_key(session: u64, name: &str) -> [u8; 32] {
+    hashed_key(1, &[&session.to_string(), name])
 }
 
 fn attempt_key(call_id: &str) -> [u8; 32] {

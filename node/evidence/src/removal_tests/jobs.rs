@@ -395,6 +395,35 @@ async fn signals_rate_limits_and_the_last_week_keep_jobs_and_answers() {
 }
 
 #[tokio::test]
+async fn a_submit_without_a_session_keeps_the_existing_job_that_it_returns() {
+    let (_, rewrite) = rewritten(|it| {
+        it.cancelled(JOBS, job("welcome"));
+        it.cancelled(JOBS, job("unrelated"));
+        for (user, jobs) in [
+            ("ada", r#""welcome@","raced@""#),
+            ("bob", r#""unrelated@""#),
+        ] {
+            let workflow = SubmitJob {
+                user: user.into(),
+                ..job(user)
+            };
+            it.running(TENANT, workflow, |row| {
+                let entry = JobEntryRecorded {
+                    state: format!("{{\"jobs\":[{jobs}]}}\n").into_bytes(),
+                    ..Default::default()
+                };
+                vec![Body::AppendJournal(append(it.state, row, entry))]
+            });
+        }
+        // Another client submits it between the entry and the workflow's request.
+        it.cancelled(JOBS, job("raced"));
+    })
+    .await;
+    assert_eq!(names(&rewrite.kept.finished_jobs.linked), "welcome raced");
+    assert_eq!(rewrite.removed.jobs, 1);
+}
+
+#[tokio::test]
 async fn the_report_names_the_cron_jobs_that_keep_their_runs() {
     let cron = |name| SubmitJob {
         cron: "0 0 * * *".into(),

@@ -7,7 +7,7 @@ mod owner;
 mod rehearsal;
 mod removal;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use snakepit_bucket::{is_backup, open_for_command};
@@ -70,6 +70,7 @@ impl OldEvents {
         }
         let dirs = paths.iter().map(|path| data_dirs(path));
         let dirs = dirs.collect::<Result<Vec<_>>>()?.concat();
+        dirs.iter().try_for_each(|dir| check_no_node_inside(dir))?;
         let nodes = StoppedNodes::open(&dirs).map_err(Error::failed)?;
         let opener: Opener = Arc::new(open_for_command);
         Ok(Self {
@@ -78,6 +79,22 @@ impl OldEvents {
             keys: dirs.iter().map(|dir| DataDir::new(dir).keys()).collect(),
             paths: paths.to_vec(),
         })
+    }
+}
+
+/// `mv data old` puts the current data inside an `old` that already exists. Restoring the outer one would lose it.
+fn check_no_node_inside(dir: &Path) -> Result {
+    let has_node = |dir: &Path| DataDir::new(dir).identity().exists();
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut folders = entries.map(|entry| entry.path());
+    match folders.find(|folder| has_node(dir) && has_node(folder)) {
+        None => Ok(()),
+        Some(inner) => Err(Error::failed(format!(
+            "the data directory {} contains another one, {}, which may have later writes",
+            dir.display(),
+            inner.display()
+        ))
+        .hint("move the inner one out, and restore from the one that ran last")),
     }
 }
 
@@ -391,5 +408,23 @@ fn progress(last: u64, notes: Notes) -> impl FnMut(Step) {
         Step::Rewritten(position) => progress.events("rewrote", position, last),
         Step::Loaded(position) => progress.events("replayed", position, last),
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_with_another_data_directory_inside_is_refused() {
+        let old = tempfile::tempdir().unwrap();
+        for dir in [old.path().to_owned(), old.path().join("data")] {
+            check_no_node_inside(old.path()).unwrap();
+            std::fs::create_dir_all(&dir).unwrap();
+            std::fs::write(DataDir::new(&dir).identity(), "{}").unwrap();
+        }
+        let opened = OldEvents::open(&[old.path().to_owned()], None, |_| {});
+        let error = opened.err().unwrap().to_string();
+        assert!(error.contains("contains another one"), "{error}");
     }
 }

@@ -35,8 +35,6 @@ const SHARED_CACHE_TTL_MS: u64 = 1;
 /// A shared session that exists at the current event.
 #[derive(Debug)]
 struct SharedSession {
-    /// Position of its `SessionCreated`.
-    created: u64,
     /// Number of serial jobs that may be in its line.
     in_line: u64,
     /// The last of them to join.
@@ -82,7 +80,6 @@ impl Jobs {
                 if may_be_shared(id) && body.cache_ttl_ms == SHARED_CACHE_TTL_MS =>
             {
                 let session = SharedSession {
-                    created: event.position,
                     in_line: 0,
                     last_in_line: 0,
                     later_ends: event.position,
@@ -148,9 +145,7 @@ impl Jobs {
             self.graph.link(job, earlier)?;
         }
         if let Some(shared) = shared {
-            if earlier > shared.created {
-                self.graph.link(earlier, job)?;
-            }
+            self.graph.link(earlier, job)?;
             if has_order(id, body.serial) {
                 self.graph.link(job, shared.later_ends)?;
             }

@@ -401,7 +401,7 @@ async fn a_submit_without_a_session_keeps_the_existing_job_that_it_returns() {
         it.cancelled(JOBS, job("unrelated"));
         for (user, jobs) in [
             ("ada", r#""welcome@","raced@""#),
-            ("bob", r#""unrelated@""#),
+            ("bob", r#""unrelated@","first@""#),
         ] {
             let workflow = SubmitJob {
                 user: user.into(),
@@ -417,9 +417,18 @@ async fn a_submit_without_a_session_keeps_the_existing_job_that_it_returns() {
         }
         // Another client submits it between the entry and the workflow's request.
         it.cancelled(JOBS, job("raced"));
+        let mut create = create_sessions().remove(0);
+        if let Body::CreateSession(session) = &mut create {
+            session.session_id = "jobs:bob".into();
+        }
+        it.send(create);
+        it.cancelled("jobs:bob", job("first"));
     })
     .await;
-    assert_eq!(names(&rewrite.kept.finished_jobs.linked), "welcome raced");
+    assert_eq!(
+        names(&rewrite.kept.finished_jobs.linked),
+        "welcome raced first"
+    );
     assert_eq!(rewrite.removed.jobs, 1);
 }
 

@@ -246,7 +246,7 @@ fn section<'a>(table: &'a mut Table, name: &str) -> Option<&'a mut Table> {
     }
 }
 
-fn get<'a>(table: &'a mut Table, (name, key): Setting) -> Option<&'a mut Value> {
+fn get(table: &mut Table, (name, key): Setting) -> Option<&mut Value> {
     section(table, name)?.get_mut(key)
 }
 

@@ -55,6 +55,7 @@ class Adapter(BaseAdapter):
     exempt = {  # noqa: RUF012
         "law_1": "LangGraph replays no answers, but resumes a thread. See test_langgraph_laws.py",
         "stop workflow": "in memory, a workflow can't run beside its child. See test_langgraph_laws.py",
+        "no_delta": "langchain-openai drops a chunk without a delta, along with its finish reason",
         "mcp": "a graph's tools are fixed, in a plain call too",
     }
     accept_option = "require_finish_signal=False"

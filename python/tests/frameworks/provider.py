@@ -40,6 +40,15 @@ class Cut:
 
 
 @dataclass
+class Finish:
+    """Chat Completions: some words, and then a chunk with this finish reason and delta."""
+
+    reason: str
+    words: int | None = 3
+    delta: dict | None = field(default_factory=dict)
+
+
+@dataclass
 class Hang:
     """After three words, or before a response that isn't streamed: call `then`, and wait for a hang-up."""
 
@@ -117,8 +126,11 @@ class _Handler(BaseHTTPRequestHandler):
             elif isinstance(fault, Hang):
                 self.hang(fault)
             else:
+                whole = response.whole()
+                if isinstance(fault, Finish):
+                    whole["choices"][0]["finish_reason"] = fault.reason
                 self.begin(200, "application/json")
-                self.wfile.write(json.dumps(response.whole()).encode())
+                self.wfile.write(json.dumps(whole).encode())
 
     def stream(self, response, fault):
         self.begin(200, "text/event-stream")
@@ -127,6 +139,8 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_events(map(response.delta, response.words[:count]))
         if isinstance(fault, Hang):
             self.hang(fault)
+        elif isinstance(fault, Finish):
+            self.send_events([response.chunk(fault.delta, fault.reason), "[DONE]"])
         elif fault is None:
             self.send_events(response.closing())
 

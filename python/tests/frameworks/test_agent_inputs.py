@@ -3,11 +3,15 @@
 import asyncio
 import contextlib
 import enum
+import functools
+import itertools
+import sqlite3
 import uuid
 from collections import namedtuple
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
 from pathlib import Path
+from types import MappingProxyType
 
 import pydantic_ai as ai
 import pytest
@@ -19,7 +23,7 @@ from snakepit.integrations._result_parts import Parts
 from snakepit.integrations._run_inputs import RunInputs
 from snakepit.integrations.pydantic_ai import SnakepitSteps
 from tests.frameworks import input_tools
-from tests.frameworks.agent_stage import World
+from tests.frameworks.agent_stage import DELEGATES, World, refusal
 from tests.frameworks.common import text_of
 from tests.jobs.nodes import running
 from tests.support.real_nodes import needs_nodes
@@ -44,6 +48,30 @@ class Account(BaseModel):
 class Customer:
     def __init__(self, name, cache=None):
         self.name, self._cache = name, cache
+
+
+class Patient:
+    def __init__(self, name):
+        self._name = name
+
+    @property
+    def name(self):
+        return self._name
+
+    @functools.cached_property
+    def visits(self):
+        return 3
+
+
+def with_visits(patient):
+    assert patient.visits
+    return patient
+
+
+def row(name, password=""):
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        database.row_factory = sqlite3.Row
+        return database.execute("select ? as name, ? as password", (name, password)).fetchone()
 
 
 Before = make_dataclass("Order", ["id"])
@@ -85,6 +113,9 @@ def difference(first, second, ignore=()):
         ([Pair("ann", 1)], [Pair("bob", 1)]),
         ([Account()], [Account(name="bob")]),
         ([Customer("ann")], [Customer("bob")]),
+        ([Patient("ann")], [Patient("bob")]),
+        (row("ann"), row("bob")),
+        (MappingProxyType({"name": "ann"}), MappingProxyType({"name": "bob"})),
     ],
 )
 def test_plain_data_counts_at_any_depth(ann, bob):
@@ -108,11 +139,71 @@ def test_plain_data_counts_at_any_depth(ann, bob):
         ({"a": 1, "b": 2}, {"b": 2, "a": 1}),
         (asyncio.Lock(), asyncio.Lock()),
         (Before(7), After(7)),
+        ({"pin": 1234, "db_passwd": "one"}, {"pin": 4321, "db_passwd": "two"}),
+        (row("ann", "one"), row("ann", "two")),
+        (Patient("ann"), with_visits(Patient("ann"))),
     ],
 )
 def test_secrets_times_clients_and_new_fields_do_not_count(first, second):
     assert not difference(first, second)
     assert not difference(Deps(first), Deps(second))
+
+
+def test_stored_digests_stay_valid():
+    """If this fails, an upgrade would block open jobs."""
+
+    def run() -> dict:
+        customer = [
+            Account(),
+            Plan.PAID,
+            uuid.UUID(int=1),
+            date(2027, 1, 1),
+            "redis://app:s3cret@db/0",
+            {1: 2.5},
+        ]
+        return RunInputs(history=[["text", "Hi"]], deps=Deps(customer), ignore=(), option="{}").stored
+
+    with testing.connect([run]) as client:
+        stored = client.submit("run").result()
+    assert stored == {
+        "34806c25": "7f92436d5e0947de",
+        "c6906696": "536fd5a56c585c00",
+        "ecd029c2": "0bbe355270c8098f",
+    }
+
+
+@pytest.mark.parametrize("tool", ["as_job", "as_workflow"])
+def test_a_sub_agent_inherits_the_ignored_parts(tool):
+    world = World()
+    world.fail("clerk 1", refusal(429))
+    request_ids = itertools.count()
+
+    async def delegate() -> None:
+        clerk = ai.Agent(
+            world.agent("clerk", [("look", {})]).model, tools=[ai.Tool(lambda: None, name="look")]
+        )
+        await clerk.run("Help", deps={"request_id": next(request_ids)})
+
+    async def run() -> None:
+        tools = [ai.Tool(delegate, metadata=DELEGATES)]
+        lead = ai.Agent(world.agent("lead", [("delegate", {})]).model, tools=tools)
+        await lead.run("Go", capabilities=[SnakepitSteps(ignore=["deps.request_id"])])
+
+    @durable
+    async def as_job() -> None:
+        await run()
+
+    @workflow
+    async def as_workflow() -> None:
+        await run()
+        await asyncio.sleep(60)
+
+    with world.stage(as_job, as_workflow) as stage:
+        job = stage.submit(tool)
+        stage.client.run_jobs(advance_s=120)
+        stage.result(job)
+    assert next(request_ids) > 1
+    assert world.events.count("clerk 0") == 1
 
 
 def test_the_keys_of_a_map_count():

@@ -22,6 +22,7 @@ from tests.frameworks.provider import (
     KEY,
     OUTPUT_TOKENS,
     Cut,
+    Finish,
     Hang,
     Provider,
     Refuse,
@@ -178,6 +179,22 @@ def test_law_2_a_provider_without_end_markers_needs_an_option(stage, mode, is_ac
         assert stage.adapter.accept_option
         with pytest.raises(errors.ToolError, match=stage.adapter.accept_option):
             job.result()
+
+
+@every_mode
+@pytest.mark.parametrize("accepts_cut", [False, True])
+def test_law_2_a_response_that_the_provider_aborts_is_retried(stage, mode, accepts_cut):
+    stage.build(api="chat", accepts_cut=accepts_cut)
+    stage.provider.fail("lead 0", Finish("error"), Finish("insufficient_system_resource"))
+    job = stage.start(mode, advance_s=10)
+    assert (stage.answer(job), stage.provider.names) == (ANSWER, ["lead 0"] * 3)
+    assert mode == "job" or stage.shown(job, mode) == ANSWER
+
+
+def test_law_2_an_end_marker_needs_no_delta(stage):
+    stage.build(api="chat")
+    stage.provider.fail("lead 0", Finish("stop", words=None, delta=None))
+    assert (stage.answer(stage.start("turn", advance_s=10)), stage.provider.names) == (ANSWER, ["lead 0"])
 
 
 # --- 3. A provider's error gets the right wait ---

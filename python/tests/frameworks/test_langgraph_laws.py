@@ -4,10 +4,12 @@ import contextlib
 import threading
 import uuid
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
 from langchain.agents import create_agent
+from langchain_core.prompts import ChatPromptTemplate
 from langgraph.types import RetryPolicy, interrupt
 
 from snakepit import (
@@ -75,6 +77,46 @@ def sync_react(model, tools, **node_options):
         return {"messages": [model.invoke(state["messages"])]}
 
     return react(ask, tools, **node_options).compile(SnakepitSaver())
+
+
+def test_a_retry_does_not_get_past_the_recursion_limit(provider):
+    def look() -> str:
+        """Look."""
+        return "nothing"
+
+    provider.scripts["lead"] = [[("look", {})]] * 30
+    graph = sync_react(chat_model("chat", provider.url, "lead"), [look]).with_config(recursion_limit=6)
+    with serving(graph, retries=2) as (client, session):
+        job = session.submit("turn", content="Go")
+        client.run_jobs(advance_s=60)
+        with pytest.raises(errors.ToolError, match="Recursion limit"):
+            job.result()
+    assert len(provider.requests) == 3
+
+
+@sync_and_async
+def test_a_breakpoint_is_refused_because_a_retry_would_pass_it(provider, tool):
+    graph = create_agent(
+        chat_model("chat", provider.url), interrupt_after=["model"], checkpointer=SnakepitSaver()
+    )
+    with serving(graph, retries=2) as (_, session), pytest.raises(errors.ToolError, match=r"interrupt\(\)"):
+        session.submit(tool, content="Go").result()
+    assert not provider.requests
+
+
+def test_a_wrapped_model_keeps_the_structured_output_of_its_provider(provider):
+    @dataclass
+    class Dose:
+        tablets: int
+
+    provider.scripts["lead"] = ['{"tablets": 2}']
+    provider.fail("lead 0", BUSY)
+    model = SnakepitModel(chat_model("chat", provider.url, profile={"structured_output": True}))
+    with serving(create_agent(model, response_format=Dose, checkpointer=SnakepitSaver())) as (_, session):
+        job = session.submit("turn", content="Go")
+        assert (job.result(), job.status().attempt) == ('{"tablets": 2}', 1)
+    assert not provider.requests[-1].tools
+    assert (ChatPromptTemplate([("user", "Go")]) | model.with_config(tags=["chain"])).invoke({}).text
 
 
 # --- 1. A stored answer is replayed only for the request that got it ---

@@ -40,6 +40,8 @@ def refusal(client, status, headers=None, message="Busy", code=None):
         ((503,), ("retry", None)),
         ((200,), ("retry", None)),
         ((200, None, "Slow down", "rate_limit_exceeded"), ("wait", None)),
+        ((200, None, "Slow down", 429), ("wait", None)),
+        ((200, None, "A code of Z.ai", 1301), ("retry", None)),
         ((400, {"Retry-After": "20"}), ("fail", None)),
         ((429, {"Retry-After": "20"}, TOO_LARGE), ("fail", None)),
         ((429, None, "Pay", "insufficient_quota"), ("fail", None)),

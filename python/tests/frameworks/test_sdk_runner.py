@@ -100,13 +100,13 @@ class Shop:
         self.client.run_jobs(advance_s=60)
         return job.result()
 
-    def chat(self, agent):
+    def chat(self, agent, **options):
         @durable(serial=True, retries=1)
         async def turn(
             session: AsyncTransaction, content: Any, interrupt_id: str | None = None
         ) -> AsyncIterator[Any]:
             async for text in stream_turn(
-                agent, SnakepitSession(session.id), content, interrupt_id=interrupt_id
+                agent, SnakepitSession(session.id), content, interrupt_id=interrupt_id, **options
             ):
                 yield text
 
@@ -309,6 +309,60 @@ def test_a_turn_takes_one_answer_for_each_call(shop):
     kinds = [it.get("type", "").removeprefix("function_") for it in json.loads(last.text)["input"][1:]]
     assert kinds == ["call", "call", "call_output", "call_output", "call", "call_output"]
     assert INTERRUPTED not in last.text
+
+
+def test_an_approval_does_not_repeat_a_call_whose_tool_has_an_output_schema(shop):
+    def look() -> Receipt:
+        shop.paid.append("look")
+        return Receipt("ann")
+
+    tools = [agents.function_tool(look, output_type=Receipt), shop.pay(needs_approval=True)]
+    assert tools[0].output_json_schema
+    chat = shop.chat(shop.agent("lead", [("look", {}), *pay("ann")], tools=tools))
+    [pending] = chat("Go")["interrupts"]
+    assert (chat(True, interrupt_id=pending["id"]), shop.paid) == (ANSWER, ["look", "ann"])
+
+
+def test_max_turns_counts_the_rounds_of_all_attempts(shop):
+    chat = shop.chat(shop.agent("lead", *[pay("ann", "bob")] * 9), max_turns=3)
+    shop.provider.fail("lead 2", BUSY)
+    with pytest.raises(errors.ToolError, match="Max turns"):
+        chat("Go")
+    assert shop.provider.names == ["lead 0", "lead 1", "lead 2", "lead 2"]
+
+
+@pytest.mark.parametrize("mode", ["turn", "in_job"])
+@pytest.mark.parametrize("side", ["input", "output"])
+def test_a_guardrail_that_trips_gets_no_second_try(shop, side, mode):
+    verdicts = [False, True]
+    guardrail = getattr(agents, f"{side}_guardrail")(
+        lambda *_: agents.GuardrailFunctionOutput(None, verdicts.pop())
+    )
+    agent = shop.agent("lead", **{f"{side}_guardrails": [guardrail]})
+
+    def run():
+        if mode == "turn":
+            return shop.chat(agent)("Go")
+        return shop.result(shop.submit(mode, lambda: SnakepitRunner().run(agent, "Go")))
+
+    with pytest.raises(errors.ToolError, match="tripwire"):
+        run()
+    assert verdicts == [False]
+
+
+def test_the_guardrails_of_a_continued_turn_see_its_question(shop):
+    seen = []
+
+    @agents.input_guardrail(run_in_parallel=False)
+    def check(_context, _agent, items):
+        seen.append(items[-1]["content"])
+        return agents.GuardrailFunctionOutput(None, tripwire_triggered=False)
+
+    clerk = shop.agent("clerk")
+    lead = shop.agent("lead", [("transfer_to_clerk", {})], handoffs=[clerk], input_guardrails=[check])
+    shop.provider.fail("clerk 1", BUSY)
+    assert shop.chat(lead, run_config=agents.RunConfig(input_guardrails=[check]))("Go") == ANSWER
+    assert seen == ["Go"] * 4
 
 
 def test_a_new_message_drops_a_pending_approval(shop):

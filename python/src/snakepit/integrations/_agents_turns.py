@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import itertools
 import json
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
 from agents import Agent, ItemHelpers, RunHooks, Runner
+from agents.run import DEFAULT_MAX_TURNS
 
 from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import until_stopped
@@ -17,7 +19,7 @@ from snakepit.errors import Invalid
 from snakepit.integrations._approvals import pause
 from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
 from snakepit.integrations._openai_agents import watcher
-from snakepit.integrations._openai_agents.runner import describe, unwrapping_failure
+from snakepit.integrations._openai_agents.runner import describe, judging_errors
 from snakepit.integrations._openai_agents.runs import Run, Settings
 from snakepit.worker._jobs._steps import step
 
@@ -185,7 +187,7 @@ class _Turn:
         """
         next_run = dataclasses.replace(run, resumed_calls=[], approved_id="")
         for each in (run, next_run):
-            tokens = self._run_once(each, _after_handoffs(agent, self.items), question, options)
+            tokens = self._run_once(each, agent, question, options)
             with suppress(_RoundEndedError):
                 async with aclosing(tokens):
                     async for token in tokens:
@@ -197,11 +199,16 @@ class _Turn:
     ) -> AsyncGenerator[str]:
         self._is_resuming = bool(run.resumed_calls)
         options = options | {"session": self, "hooks": self._hooks(options.get("hooks") or RunHooks(), run)}
-        with watcher.starting(run, agent, options) as (adapted, own_options):
+        if not self._is_resuming and (limit := options.get("max_turns", DEFAULT_MAX_TURNS)) is not None:
+            options["max_turns"] = max(0, limit - _count_rounds(self.items))
+        with watcher.starting(run, _after_handoffs(agent, self.items), options) as (adapted, own_options):
+            if self.items:
+                adapted.input_guardrails = [*map(_for_question, agent.input_guardrails)]
+                run.config.input_guardrails = [*map(_for_question, run.config.input_guardrails or ())]
             result = Runner.run_streamed(adapted, [] if self.items else [question], **own_options)
         events: Any = result.stream_events()
         try:
-            with unwrapping_failure(run.settings):
+            with judging_errors(run.settings):
                 async for event in events:
                     if event.type == "raw_response_event" and event.data.type == "response.output_text.delta":
                         yield event.data.delta
@@ -260,6 +267,22 @@ def _open_calls(items: list[Any]) -> dict[int, Any]:
     """The function calls without an output, by position. Some providers reuse ids, so the last counts."""
     last = {item["call_id"]: index for index, item in enumerate(items) if "call_id" in item}
     return {index: items[index] for index in sorted(last.values()) if items[index]["type"] == "function_call"}
+
+
+def _count_rounds(items: list[Any]) -> int:
+    """How many responses have called tools."""
+    groups = itertools.groupby(item.get("type", "").endswith("_output") for item in items)
+    return sum(is_output for is_output, _ in groups)
+
+
+def _for_question(guardrail: Any) -> Any:
+    """An input guardrail for a turn that is continued. It sees the input with which the turn began."""
+
+    def check(context: Any, agent: Agent[Any], items: Any) -> Any:
+        questions = (index + 1 for index, item in enumerate(items) if item.get("role") == "user")
+        return guardrail.guardrail_function(context, agent, items[: max(questions, default=None)])
+
+    return dataclasses.replace(guardrail, guardrail_function=check, name=guardrail.get_name())
 
 
 def _after_handoffs(agent: Agent[Any], items: list[Any]) -> Agent[Any]:

@@ -13,13 +13,14 @@ from typing import Any, Final, cast
 from uuid import UUID
 
 from langchain_core.callbacks import BaseCallbackHandler
+from langchain_core.language_models import BaseChatModel
 from langchain_core.runnables import Runnable, RunnableConfig
 from langchain_core.tracers.context import register_configure_hook
 
 from snakepit._running import StopRequest, current
 from snakepit._tools._hang_up import Abandoned, hang_up_on_stop, stop_scope
 from snakepit._tools._until_stopped import close, close_async
-from snakepit.integrations._providers import IncompleteStream, classify, plan_retry
+from snakepit.integrations._providers import IncompleteStream, check_finish_reason, classify, plan_retry
 from snakepit.worker._jobs._provider_waits import ProviderBusy, pause_ms
 
 # Their APIs end every stream with a marker. LangChain doesn't require it behind a gateway, or before 1.9.3.
@@ -83,9 +84,12 @@ class RequestGuard(BaseCallbackHandler):
         """Keep a partial response from reaching its node."""
         if request := self._end(run_id):
             _raise_if_stopped(request.stop)
-            if request.needs_end and request.is_streamed and not _has_end(response.generations[0][0].message):
+            try:
+                for generation in response.generations[0][:1]:
+                    _check_end(generation.message, needs_end=request.needs_end and request.is_streamed)
+            except Exception:
                 self.on_failed_request(run_id)
-                raise IncompleteStream("create the model with require_finish_signal=False")
+                raise
 
     def on_llm_error(self, error: BaseException, *, run_id: UUID, **_: Any) -> None:
         """Mark the error for the worker. It keeps its class, because a fallback or the node may handle it."""
@@ -122,11 +126,12 @@ def _raise_if_stopped(stop: StopRequest | None) -> None:
         raise Abandoned
 
 
-def _has_end(message: Any) -> bool:
+def _check_end(message: Any, *, needs_end: bool) -> None:
     """Chat Completions, Anthropic's Messages and OpenAI's Responses each have their own marker."""
     found = message.response_metadata
-    has_reason = bool(found.get("finish_reason") or found.get("stop_reason"))
-    return has_reason or found.get("status") in ("completed", "incomplete")
+    check_finish_reason(reason := found.get("finish_reason") or found.get("stop_reason"))
+    if needs_end and not reason and found.get("status") not in ("completed", "incomplete"):
+        raise IncompleteStream("create the model with require_finish_signal=False")
 
 
 class SnakepitModel(Runnable[Any, Any]):
@@ -142,6 +147,12 @@ class SnakepitModel(Runnable[Any, Any]):
     def __init__(self, model: Runnable[Any, Any], *, wait_s_max: float = 300) -> None:
         self._model = model
         self._wait_s_max = wait_s_max
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        # `create_agent` and its middleware treat anything but a chat model differently.
+        model = vars(self).get("_model")
+        return model.__class__ if isinstance(model, BaseChatModel) else type(self)
 
     def __getattr__(self, name: str) -> Any:
         if name == "_model":

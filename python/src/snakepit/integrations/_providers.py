@@ -54,6 +54,8 @@ _EXHAUSTED: Final = {
 # An ordinary rate limit has the same code, but its request is smaller than the limit.
 _SIZES: Final = re.compile(r"\bLimit:? (\d{1,15}),(?: Used:? \d+,)? Requested:? (\d{1,15})\b")
 _MESSAGE_CHARS_MAX: Final = 400
+# With these finish reasons, OpenRouter, Mistral, DeepSeek, Z.ai and vLLM give up on a response.
+_ABORTED: Final = ("abort", "error", "insufficient_system_resource", "network_error")
 
 
 class IncompleteStream(Exception):
@@ -75,6 +77,12 @@ class StreamFailure(Exception):
     def __init__(self, body: Mapping[str, Any] | None) -> None:
         super().__init__(f"the model's stream has failed: {_details(body).get('message')}")
         self.body = body
+
+
+def check_finish_reason(reason: object) -> None:
+    """Raise StreamFailure if the provider has aborted a response, although it has sent its end."""
+    if isinstance(reason, str) and reason.lower() in _ABORTED:
+        raise StreamFailure({"message": f"its finish reason is {reason}"})
 
 
 class Verdict(NamedTuple):
@@ -99,8 +107,9 @@ def classify(error: BaseException) -> Verdict | None:
     details = _details(getattr(error, "body", None))
     codes = [details.get("code"), getattr(error, "error_code", None), details.get("type")]
     labels = [*(kind.__name__ for kind in type(error).__mro__), *(it for it in codes if isinstance(it, str))]
-    status = getattr(error, "status_code", None)
-    if not isinstance(status, int) or status < 400:
+    # Inside a stream, OpenRouter puts the status in the code.
+    statuses = (getattr(error, "status_code", None), details.get("code"))
+    if (status := next((it for it in statuses if isinstance(it, int) and 400 <= it < 600), None)) is None:
         status = next((_STATUSES[label] for label in labels if label in _STATUSES), 500)
     message = str(details.get("message") or error)
     sizes = _SIZES.search(message)

@@ -12,6 +12,7 @@ from snakepit._running import current, has_safe_defaults, workflow_step
 from snakepit._tools._durable import mark_final
 from snakepit.errors import Invalid, Refused
 from snakepit.integrations import _large_values
+from snakepit.integrations._agent_steps import setting
 from snakepit.integrations._parts import ROOM_BYTES
 from snakepit.integrations._pydantic_ai import former_results
 from snakepit.worker._jobs._step_results import StepResults
@@ -71,12 +72,9 @@ class Parts:
             return {"sources": sorted(running.step.sources)}
         folder = f"agent_results/{running.idempotency_key}"
         # The step's own writes would commit together, and so exceed the limit too.
-        token = workflow_step.set(None)
-        try:
+        with setting(workflow_step, None):
             for number, data in self._held.items():
                 await _session().put(f"{folder}/{number}", data)
-        finally:
-            workflow_step.reset(token)
         return {"folder": folder}
 
     async def _part(self, reference: dict[str, Any], number: int) -> bytes:

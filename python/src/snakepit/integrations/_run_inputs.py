@@ -38,6 +38,18 @@ SEQUENCES: Final = (list, tuple, deque, set, frozenset)
 SECRET_NAME: Final = re.compile(
     r"(?i)(token|jwt|secrets?|password|(api|access|secret|private).?key|authorization|cookies?|credentials?)$"
 )
+# More secrets. Most are short enough to be guessed from a digest, even as numbers.
+_GUESSABLE_NAME: Final = re.compile(
+    r"(?i)pass(word|wd|phrase|code)|(^|[_-])(pwd|pin|otp|cvv|cvc)(_?code)?$|(signing|encryption).?key$"
+)
+# The rows of sqlite3, asyncpg and SQLAlchemy, and read-only maps, by package and class.
+_ROWS: Final = (
+    "sqlite3.Row",
+    "asyncpg.Record",
+    "sqlalchemy.Row",
+    "sqlalchemy.RowMapping",
+    "builtins.mappingproxy",
+)
 DEPTH_MAX: Final = 16
 _TEXT_MODULES: Final = ("pathlib", "pathlib._local", "ipaddress", "fractions")
 # A larger map is one part, so that each response stores little.
@@ -192,7 +204,14 @@ def _fields(value: Any, *, is_history: bool) -> dict[str, Any] | None:
         for name, field in _declared(kind).items()
         if getattr(field, "exclude", None) or not (is_history or field.repr)
     }
-    return {name: it for name, it in found.items() if not name.startswith("_") and name not in hidden}
+    return {name: it for name, it in found.items() if name not in hidden and _is_shown(kind, name, it)}
+
+
+def _is_shown(kind: type, name: str, value: object) -> bool:
+    """A private id counts if a property exposes it. A cache doesn't, because a retry may find it full."""
+    if name.startswith("_"):
+        return type(value) in (str, int, UUID) and isinstance(getattr(kind, name[1:], None), property)
+    return not isinstance(getattr(kind, name, None), functools.cached_property)
 
 
 def _declared(kind: type) -> Mapping[str, Any]:
@@ -200,8 +219,13 @@ def _declared(kind: type) -> Mapping[str, Any]:
 
 
 def _identity(value: Any) -> object:
-    """The id of a session, or the primary key of a row of Django or SQLAlchemy. None for other objects."""
+    """What tells sessions, database rows and MongoDB's ids apart. None for other objects of libraries."""
     kind: Any = type(value)
+    name = f"{kind.__module__.partition('.')[0]}.{kind.__name__}"
+    if name in _ROWS:
+        return dict(getattr(value, "_mapping", value))
+    if name == "bson.ObjectId":
+        return str(value)
     if issubclass(kind, SessionBase | AsyncSessionBase):
         return value.id
     if hasattr(kind, "_sa_class_manager"):
@@ -210,7 +234,11 @@ def _identity(value: Any) -> object:
 
 
 def _is_secret(name: object, value: object) -> bool:
-    return type(name) is str and type(value) not in (int, float, bool) and bool(SECRET_NAME.search(name))
+    if type(name) is not str or type(value) is bool:
+        return False
+    return bool(
+        _GUESSABLE_NAME.search(name) or (type(value) not in (int, float) and SECRET_NAME.search(name))
+    )
 
 
 def _has_names(fields: Mapping[Any, Any]) -> bool:

@@ -20,12 +20,13 @@ from langchain_core.messages import (
 from langchain_core.runnables import RunnableConfig
 from langchain_core.runnables.config import merge_configs
 from langgraph.constants import END, START
-from langgraph.errors import GraphBubbleUp
+from langgraph.errors import GraphBubbleUp, GraphRecursionError
 from pydantic_core import to_jsonable_python
 
 from snakepit._running import current
-from snakepit._tools._durable import RetryLater, current_job
+from snakepit._tools._durable import RetryLater, current_job, mark_final
 from snakepit._tools._until_stopped import until_stopped
+from snakepit.errors import Invalid
 from snakepit.integrations._approvals import pause
 from snakepit.integrations._interrupts import aresume_input, resume_input
 from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
@@ -60,10 +61,12 @@ def turn_input(
     its reason names as `ignore`.
 
     With `interrupt_id`, `content` is the answer to that interrupt, and a retry never gives it to a later one.
-    Raises Invalid if the interrupt isn't pending when the job first runs.
+    Raises Invalid if the interrupt isn't pending when the job first runs, or if the graph has a breakpoint
+    such as `interrupt_before`, which a retry would pass.
 
     From then on, each `ToolNode` of the graph saves its calls one by one, as tasks named `tool_call`.
     """
+    _refuse_breakpoints(graph)
     split_tool_nodes(graph)
     if interrupt_id is not None:
         return resume_input(graph, config, interrupt_id, content)
@@ -85,6 +88,7 @@ async def aturn_input(
 
 
 async def _ainput(graph: Any, config: RunnableConfig, question: _Question, interrupt_id: str | None) -> Any:
+    _refuse_breakpoints(graph)
     split_tool_nodes(graph)
     if interrupt_id is not None:
         return await aresume_input(graph, config, interrupt_id, question.content)
@@ -110,6 +114,8 @@ async def astream_turn(
     ``{"text": …, "interrupts": [{"id": …, "value": …}]}``. A caller that passes the tool's function
     instead of its name gets that as the `value` of a `WrongResult`.
     """
+    if options.get("interrupt_before") or options.get("interrupt_after"):
+        _refuse_breakpoint()
     answer, asked = _Answer(), _Question(config, content, ignore, options.get("context"))
     stream = graph.astream(
         await _ainput(graph, config, asked, interrupt_id),
@@ -145,6 +151,21 @@ async def astream_turn(
     elif answer.is_paused and (interrupts := (await graph.aget_state(config)).interrupts):
         values = {it.id: to_jsonable_python(it.value, bytes_mode="base64", fallback=str) for it in interrupts}
         pause("".join(shown), values.items())
+
+
+def _refuse_breakpoints(graph: Any) -> None:
+    if getattr(graph, "interrupt_before_nodes", None) or getattr(graph, "interrupt_after_nodes", None):
+        _refuse_breakpoint()
+    for node in getattr(graph, "nodes", {}).values():
+        for subgraph in node.subgraphs:
+            _refuse_breakpoints(subgraph)
+
+
+def _refuse_breakpoint() -> None:
+    """The input None, which continues an earlier attempt, is also how a caller approves at a breakpoint."""
+    if current_job(None) is not None:
+        problem = "a retry of this turn would pass interrupt_before or interrupt_after without an approval"
+        raise mark_final(Invalid(problem, hint="call interrupt() in the node or the tool instead"))
 
 
 class _Question:
@@ -223,7 +244,9 @@ class _Answer(RequestGuard):
             self._failed.add(self._streamed[run_id])
 
     def on_chain_error(self, error: BaseException, *, run_id: UUID, **_: Any) -> None:
-        """A node that runs again repeats its requests."""
+        """A node that runs again repeats its requests, and a graph that is resumed counts its steps anew."""
+        if isinstance(error, GraphRecursionError):
+            mark_final(error)
         if not isinstance(error, GraphBubbleUp):
             for request in list(self._streamed):
                 if self._tasks.get(request) == self._tasks.get(run_id):

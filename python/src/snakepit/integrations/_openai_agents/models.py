@@ -9,13 +9,19 @@ import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from typing import Any, Final
 
-from agents import Model, ModelProvider, ModelResponse, Usage
+from agents import Model, ModelProvider, ModelResponse, OpenAIResponsesModel, Usage
 from agents.usage import deserialize_usage, serialize_usage
 from openai.types import responses
 
 from snakepit._running import workflow_step
 from snakepit.integrations._openai_agents.runs import Run, current_run, record
-from snakepit.integrations._providers import IncompleteStream, StreamFailure, classify, planning_retries
+from snakepit.integrations._providers import (
+    IncompleteStream,
+    StreamFailure,
+    check_finish_reason,
+    classify,
+    planning_retries,
+)
 
 _DECISION: Final = ("checkpoint_reason", "end_turn")
 _DETAILS: Final = ("request_id", "raw_usage", *_DECISION)
@@ -70,7 +76,8 @@ class _Request:
     """One request of a run."""
 
     def __init__(self, run: Run, model: Model, positional: tuple[Any, ...], named: dict[str, Any]) -> None:
-        self._run, self._model = run, model
+        self._run = run
+        self._model: Model = _with_finish_reason(model, run.settings.require_stream_end)
         self._positional, self._named = positional, named
 
     async def send(self, on_event: Callable[[Any], None] | None) -> ModelResponse:
@@ -156,8 +163,7 @@ class _Request:
     async def _stream(self) -> AsyncGenerator[Any]:
         """The provider's events, which always include the end of the response."""
         requires_end = self._run.settings.require_stream_end
-        model = _with_finish_reason(self._model) if requires_end else self._model
-        events: Any = model.stream_response(*self._positional, **self._named)
+        events: Any = self._model.stream_response(*self._positional, **self._named)
         has_ended, text = False, ""
         done: list[Any] = []
         with self._noting_errors():
@@ -219,31 +225,42 @@ def _completion(response: ModelResponse) -> Any:
     return Model.with_turn_decision(event, **decision) if decision else event
 
 
-def _with_finish_reason(model: Any) -> Any:
+def _with_finish_reason(model: Any, requires_end: bool) -> Any:
     """The SDK completes any stream of Chat Completions, unless it comes straight from OpenAI.
 
     Only the private method that fetches the stream sees the provider's own chunks. Its adapters for LiteLLM
     and any-llm have the same method.
     """
-    if not hasattr(model, "_fetch_response"):
+    # Responses have no chunks, and a copy of their model would open another WebSocket.
+    if isinstance(model, OpenAIResponsesModel) or not hasattr(model, "_fetch_response"):
         return model
 
     async def fetch(*positional: Any, **named: Any) -> Any:
         fetched = await model._fetch_response(*positional, **named)
-        return (fetched[0], _Chunks(fetched[1])) if isinstance(fetched, tuple) else fetched
+        if isinstance(fetched, tuple):
+            return fetched[0], _Chunks(fetched[1], requires_end)
+        _finish_reason(fetched)
+        return fetched
 
     checked = copy.copy(model)
     checked._fetch_response = fetch
     return checked
 
 
+def _finish_reason(completion: Any) -> str | None:
+    """The finish reason of a completion or a chunk. Raises StreamFailure if the provider has aborted it."""
+    choices = getattr(completion, "choices", None)
+    check_finish_reason(reason := choices[0].finish_reason if choices else None)
+    return reason
+
+
 class _Chunks:
     """A stream of Chat Completions that fails if it has no finish reason."""
 
-    def __init__(self, stream: Any) -> None:
+    def __init__(self, stream: Any, requires_end: bool) -> None:
         self._stream = stream
         self._chunks = aiter(stream)
-        self._has_ended = False
+        self._may_end = not requires_end
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
@@ -253,6 +270,6 @@ class _Chunks:
 
     async def __anext__(self) -> Any:
         if (chunk := await anext(self._chunks, None)) is None:
-            raise StopAsyncIteration if self._has_ended else IncompleteStream(_ACCEPT)
-        self._has_ended |= any(choice.finish_reason for choice in chunk.choices or ())
+            raise StopAsyncIteration if self._may_end else IncompleteStream(_ACCEPT)
+        self._may_end |= bool(_finish_reason(chunk))
         return chunk

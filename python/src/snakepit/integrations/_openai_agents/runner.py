@@ -7,15 +7,24 @@ import contextlib
 import json
 from collections.abc import Callable, Collection, Iterator, Sequence
 from datetime import timedelta
-from typing import Any
+from typing import Any, Final
 
-from agents import Agent, Runner, RunResult
+from agents import Agent, Runner, RunResult, exceptions
 
 from snakepit._running import current, workflow_body, workflow_step
-from snakepit._tools._durable import current_job, require_workflow
+from snakepit._tools._durable import current_job, mark_final, require_workflow
 from snakepit.errors import Invalid
 from snakepit.integrations._openai_agents import watcher
 from snakepit.integrations._openai_agents.runs import Settings
+
+# With a retry, the model could run past its limit, or get past a guardrail that misses once.
+_REFUSALS: Final = (
+    exceptions.MaxTurnsExceeded,
+    exceptions.InputGuardrailTripwireTriggered,
+    exceptions.OutputGuardrailTripwireTriggered,
+    exceptions.ToolInputGuardrailTripwireTriggered,
+    exceptions.ToolOutputGuardrailTripwireTriggered,
+)
 
 
 class SnakepitRunner:
@@ -70,7 +79,7 @@ class SnakepitRunner:
         run = watcher.new_run(settings, input, options, is_recorded=is_recorded)
         run.on_text = self._on_text
         body: Any = workflow_body.get()
-        with body.stop_scope() if body else contextlib.nullcontext(), unwrapping_failure(settings):
+        with body.stop_scope() if body else contextlib.nullcontext(), judging_errors(settings):
             while True:
                 with watcher.starting(run, agent, options) as (adapted, own_options):
                     result = await Runner.run(adapted, input, **own_options)
@@ -102,10 +111,13 @@ def describe(name: str | None, arguments: str | None) -> dict[str, Any]:
 
 
 @contextlib.contextmanager
-def unwrapping_failure(settings: Settings) -> Iterator[None]:
-    """Raise the provider's error of a sub-agent itself, so that the job knows how to go on."""
+def judging_errors(settings: Settings) -> Iterator[None]:
+    """Tell the job how to go on: mark refusals as final, and unwrap the provider's error of a sub-agent."""
     try:
         yield
+    except _REFUSALS as refusal:
+        mark_final(refusal)
+        raise
     except Exception:
         if settings.failure is None:
             raise

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import Awaitable, Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 from snakepit._running import workflow_body
+from snakepit.integrations._agent_steps import as_step
 from snakepit.integrations._result_parts import Parts
 from snakepit.integrations._run_inputs import RunInputs
-from snakepit.worker._jobs._steps import Step, step
+from snakepit.worker._jobs._steps import step
 from snakepit.worker._workflows._stop_scopes import current_scope
-
-T = TypeVar("T")
 
 
 @dataclass(kw_only=True)
@@ -75,16 +73,6 @@ current_run: Final[ContextVar[Run | None]] = ContextVar("snakepit_sdk_run", defa
 current_call: Final[ContextVar[Call | None]] = ContextVar("snakepit_sdk_call", default=None)
 
 
-@contextlib.contextmanager
-def setting(variable: ContextVar[T], value: T) -> Iterator[None]:
-    """Set a variable for the block, and for the tasks that it starts."""
-    token = variable.set(value)
-    try:
-        yield
-    finally:
-        variable.reset(token)
-
-
 def inputs_of(settings: Settings, history: object, context: object) -> RunInputs | None:
     """The digests that tie stored answers to a run."""
     if settings.is_turn:
@@ -93,11 +81,6 @@ def inputs_of(settings: Settings, history: object, context: object) -> RunInputs
     return RunInputs(
         history=history, deps=context, ignore=settings.ignore, option=option, deps_name="context"
     )
-
-
-def as_step(function: Callable[..., Any], name: str) -> Step:
-    """The definition of one of the integration's steps."""
-    return Step(function, name, each_call=True, retries=None, retry_delay_s=None, timeout_s=None, ignore=())
 
 
 async def record(

@@ -16,16 +16,15 @@ import agents
 from snakepit._running import workflow_body
 from snakepit._tools import _exact
 from snakepit._values import _encoding
+from snakepit.integrations._agent_steps import as_step, setting
 from snakepit.integrations._openai_agents.runs import (
     Call,
     Run,
     Settings,
-    as_step,
     current_call,
     current_run,
     inputs_of,
     record,
-    setting,
 )
 from snakepit.integrations._run_inputs import block
 from snakepit.worker._calls._step_runs import mark_tool

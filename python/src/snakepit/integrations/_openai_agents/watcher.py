@@ -21,6 +21,7 @@ from pydantic_core import to_jsonable_python
 from snakepit._running import workflow_body, workflow_step
 from snakepit._tools._durable import current_job, mark_final
 from snakepit.errors import Refused
+from snakepit.integrations._agent_steps import setting
 from snakepit.integrations._openai_agents import models, servers, tools
 from snakepit.integrations._openai_agents.runs import (
     Run,
@@ -29,7 +30,6 @@ from snakepit.integrations._openai_agents.runs import (
     current_run,
     inputs_of,
     record,
-    setting,
 )
 
 
@@ -49,7 +49,7 @@ def new_run(settings: Settings, content: Any, options: dict[str, Any], *, is_rec
         elsewhere = [options.get(name) for name in ("previous_response_id", "conversation_id")]
         history += [*elsewhere, getattr(options.get("session"), "session_id", None)]
         is_wrapped = isinstance(context, agents.RunContextWrapper)
-        run.inputs = inputs_of(settings, history, context.context if context and is_wrapped else context)
+        run.inputs = inputs_of(settings, history, cast("Any", context).context if is_wrapped else context)
     return run
 
 

@@ -14,6 +14,8 @@ from typing import Any, Final
 import pydantic_ai as ai
 from pydantic_ai.messages import CapabilityEvent, CustomEvent, EnqueuedMessagesEvent
 
+from snakepit.integrations._agent_steps import setting
+
 _DISABLE_THREADS: Final = "pydantic_ai._utils:_disable_threads"
 _GUARD_CONTEXT: Final = "pydantic_ai.durable_exec._toolset:guard_run_context"
 _RECORD_USAGE: Final = "pydantic_ai._usage_attribution:record_usage"
@@ -106,8 +108,9 @@ def is_cut(stream: Any) -> bool:
         return False
     if "finish_reason" in (stream.provider_details or {}):
         return False
-    # Chat Completions fill in a missing reason.
-    return stream.finish_reason in ((None, "stop") if "openai" in modules else (None,))
+    # Chat Completions fill in a missing reason, and ignore one in a chunk without a delta.
+    is_chat = any(it.__name__ == "OpenAIStreamedResponse" for it in type(stream).__mro__)
+    return bool(stream.finish_reason == ("stop" if is_chat else None))
 
 
 def discount(usage: ai.RequestUsage) -> None:
@@ -115,14 +118,9 @@ def discount(usage: ai.RequestUsage) -> None:
     _resolve(_RECORD_USAGE)(ai.RunUsage(), ai.RunUsage() - (ai.RunUsage() + usage))
 
 
-@contextlib.contextmanager
-def threads(*, are_allowed: bool) -> Iterator[None]:
+def threads(*, are_allowed: bool) -> contextlib.AbstractContextManager[None]:
     """Choose whether pydantic-ai runs sync functions on threads."""
-    token = _resolve(_DISABLE_THREADS).set(not are_allowed)
-    try:
-        yield
-    finally:
-        _resolve(_DISABLE_THREADS).reset(token)
+    return setting(_resolve(_DISABLE_THREADS), not are_allowed)
 
 
 # --- the context of a run ---
@@ -159,7 +157,7 @@ def enqueuing_call(pending: Any) -> str | None:
 
 def event_buffer(ctx: Any) -> list[Any]:
     """The events that the run has yet to deliver."""
-    return [] if ctx._event_stream_buffer is None else ctx._event_stream_buffer  # type: ignore[no-any-return]
+    return [] if ctx._event_stream_buffer is None else ctx._event_stream_buffer
 
 
 def redirect_events(ctx: ai.RunContext[Any], receive: Callable[[Any], None]) -> None:

@@ -14,10 +14,11 @@ from typing import Any, Final, TypedDict, cast
 import pydantic_ai as ai
 
 from snakepit._running import current, has_safe_defaults
+from snakepit.integrations._agent_steps import setting
 from snakepit.integrations._pydantic_ai import results
 from snakepit.integrations._pydantic_ai.effects import Effects, Ledger
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
-from snakepit.integrations._pydantic_ai.run import Call, Options, Run, deliver, has_output_code
+from snakepit.integrations._pydantic_ai.run import Call, Options, Run, deliver, has_output_code, outer_options
 from snakepit.integrations._result_parts import Parts
 from snakepit.worker._calls._step_runs import StepRuns, mark_tool, repeat_effect
 from snakepit.worker._jobs._steps import step
@@ -154,7 +155,7 @@ class JobRun(Run):
             mark_tool()
             key = repeat_effect(failed_key)
             await self._wait_for_replays(call)
-            with self._ledger.record(ctx, name) as effects:
+            with self._ledger.record(ctx, name) as effects, setting(outer_options, self.options):
                 outcome, value = await call.run()
             keys = [key.hex()] if outcome == "retry" and has_safe_defaults() else []
             return await Parts().fit([outcome, results.for_model(value), effects, *keys], name)
@@ -189,7 +190,7 @@ class JobRun(Run):
         call.follows_sub_agents = self._follows_sub_agents
 
         async def process(_position: object) -> Any:
-            with self._ledger.record(ctx, "output") as effects:
+            with self._ledger.record(ctx, "output") as effects, setting(outer_options, self.options):
                 outcome, value = await call.run()
             value = results.exact_copy(value)
             if value is results.UNSTORABLE:

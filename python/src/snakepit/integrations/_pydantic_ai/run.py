@@ -14,7 +14,8 @@ from pydantic_ai.models import Model
 from pydantic_ai.models.wrapper import WrapperModel
 
 from snakepit._running import workflow_body
-from snakepit.integrations._providers import IncompleteStream, plan_retry
+from snakepit.integrations._agent_steps import setting
+from snakepit.integrations._providers import IncompleteStream, check_finish_reason, plan_retry
 from snakepit.integrations._pydantic_ai import internals, messages
 from snakepit.integrations._run_inputs import RunInputs
 
@@ -58,20 +59,21 @@ class Call:
     async def run(self) -> tuple[str, Any]:
         """Call the function."""
         self.has_run = True
-        token = running_call.set(self)
         try:
-            self.value = await self._function()
+            with setting(running_call, self):
+                self.value = await self._function()
         except SIGNALS as signal:
             self.signal = signal
             return _outcome_of(signal)
         finally:
-            running_call.reset(token)
             if self.refusal is not None:
                 raise self.refusal
         return "returned", self.value
 
 
 running_call: Final[ContextVar[Call | None]] = ContextVar("snakepit_agent_call", default=None)
+# The options of the enclosing run. A sub-agent without its own `SnakepitSteps` inherits them.
+outer_options: Final[ContextVar[Options | None]] = ContextVar("snakepit_agent_options", default=None)
 
 
 class Run(AbstractCapability[Any]):
@@ -83,7 +85,7 @@ class Run(AbstractCapability[Any]):
 
     def get_wrapper_model(self, model: Model) -> Model:
         """Refuse half an answer."""
-        return _WholeAnswers(model) if self.options.require_stream_end else model
+        return _WholeAnswers(model, requires_end=self.options.require_stream_end)
 
     async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:  # noqa: ARG002
         """Tell the job whether and when to try again. The errors of streams bypass `wrap_model_request`."""
@@ -158,18 +160,25 @@ def _content(history: Sequence[ai.ModelMessage]) -> list[Any]:
 
 
 class _WholeAnswers(WrapperModel):
-    """Fails a response without its end as a broken connection would."""
+    """Fails a response that is aborted or lacks its end, as a broken connection would."""
+
+    def __init__(self, wrapped: Model, *, requires_end: bool) -> None:
+        super().__init__(wrapped)
+        self._requires_end = requires_end
 
     async def request(self, *positional: Any, **named: Any) -> ai.ModelResponse:
         # Some clients stream long responses by themselves.
         response = await self.wrapped.request(*positional, **named)
-        if response.state == "incomplete":
-            raise IncompleteStream(_ACCEPT)
+        self._check(response, is_cut=response.state == "incomplete")
         return response
 
     @contextlib.asynccontextmanager
     async def request_stream(self, *positional: Any, **named: Any) -> AsyncIterator[Any]:
         async with self.wrapped.request_stream(*positional, **named) as stream:
             yield stream
-        if internals.is_cut(stream):
+        self._check(stream, is_cut=internals.is_cut(stream))
+
+    def _check(self, response: Any, *, is_cut: bool) -> None:
+        check_finish_reason((response.provider_details or {}).get("finish_reason"))
+        if is_cut and self._requires_end:
             raise IncompleteStream(_ACCEPT)

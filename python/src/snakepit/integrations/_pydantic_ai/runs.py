@@ -15,10 +15,10 @@ import pydantic_ai as ai
 from pydantic_ai import durable_exec
 
 from snakepit._running import current, workflow_body, workflow_step
+from snakepit.integrations._agent_steps import as_step
 from snakepit.integrations._pydantic_ai import internals
 from snakepit.integrations._pydantic_ai.run import running_call
 from snakepit.worker._jobs._hazards import warn_of_loss
-from snakepit.worker._jobs._steps import Step
 from snakepit.worker._workflows._model import OWN_BRANCH
 from snakepit.worker._workflows._stop_scopes import current_scope
 
@@ -88,7 +88,7 @@ async def call_step(
             step.options = [*step.options, _FOLLOWS_SUB_AGENTS]
 
     try:
-        return await body().call_step_async(_step(run, name), arguments, {}, guard)
+        return await body().call_step_async(as_step(run, name), arguments, {}, guard)
     finally:
         # pydantic-ai drops the spans and metrics that cover only replayed steps.
         durable_exec.record_durable_unit(executed=has_run)
@@ -106,11 +106,7 @@ def is_ending() -> bool:
 
 def has_begun(function: Callable[..., Any], name: str, *arguments: Any) -> bool:
     """Whether an earlier attempt has begun that step."""
-    return body().has_begun(_step(function, name), arguments)
-
-
-def _step(function: Callable[..., Any], name: str) -> Step:
-    return Step(function, name, each_call=True, retries=None, retry_delay_s=None, timeout_s=None, ignore=())
+    return body().has_begun(as_step(function, name), arguments)
 
 
 @contextlib.asynccontextmanager

@@ -16,7 +16,7 @@ from snakepit.integrations._pydantic_ai import internals, mcp
 from snakepit.integrations._pydantic_ai.events import EventSteps
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
 from snakepit.integrations._pydantic_ai.job import JobRun
-from snakepit.integrations._pydantic_ai.run import Run
+from snakepit.integrations._pydantic_ai.run import Run, outer_options
 from snakepit.integrations._pydantic_ai.workflow import Outermost, StepRun, WorkflowRun
 from snakepit.worker._workflows._model import OWN_BRANCH
 
@@ -27,7 +27,8 @@ class SnakepitSteps(AbstractCapability[Any]):
 
     Tokens stream live, and a later attempt replays the stored responses and results, along with changes to
     `deps`, usage, events and enqueued messages. Output functions, output validators and the answers to
-    approvals are steps too. Sub-agents get this capability if they lack it. Outside a job, it does nothing.
+    approvals are steps too. Sub-agents that lack this capability get it, with the same `ignore` and
+    `require_stream_end`. Outside a job, it does nothing.
 
     A tool runs at least once, and its `tool_call_id` is the same in every attempt, so use that as an
     idempotency key. The `idle_timeout_s` of an async job doesn't count the time in tools.
@@ -96,7 +97,10 @@ SnakepitSteps.register(Run)
 def with_steps(agent: AbstractAgent[Any, Any], extra: Sequence[Any] | None) -> list[Any]:
     """The extra capabilities of a run, with `SnakepitSteps` unless they or the agent have it."""
     has_steps = any(_contains(it, SnakepitSteps) for it in (agent.root_capability, *(extra or ())))
-    return [*(extra or ())] if has_steps else [*(extra or ()), SnakepitSteps()]
+    if has_steps:
+        return [*(extra or ())]
+    outer = outer_options.get() or SnakepitSteps()
+    return [*(extra or ()), SnakepitSteps(ignore=outer.ignore, require_stream_end=outer.require_stream_end)]
 
 
 def _contains(capability: object, kind: type) -> bool:

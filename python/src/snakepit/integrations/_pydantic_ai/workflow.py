@@ -18,11 +18,20 @@ from pydantic_ai.models import Model
 
 from snakepit._tools._durable import mark_final, shared_key
 from snakepit._values._copying import Copier
+from snakepit.integrations._agent_steps import setting
 from snakepit.integrations._pydantic_ai import events, internals, mcp, results, runs
 from snakepit.integrations._pydantic_ai.deps import Tracker
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
 from snakepit.integrations._pydantic_ai.requests import RecordedModel, Request
-from snakepit.integrations._pydantic_ai.run import Call, Options, Run, deliver, has_output_code, running_call
+from snakepit.integrations._pydantic_ai.run import (
+    Call,
+    Options,
+    Run,
+    deliver,
+    has_output_code,
+    outer_options,
+    running_call,
+)
 from snakepit.integrations._result_parts import Parts
 
 # The key in a tool's metadata that makes it run in the workflow's function.
@@ -51,7 +60,7 @@ class WorkflowRun(Run):
         """Call sync hooks and instructions without a thread."""
         if ctx.deadline is not None:
             cannot_replay("its deadline depends on the system clock", hint="use asyncio.timeout")
-        with internals.threads(are_allowed=False):
+        with internals.threads(are_allowed=False), setting(outer_options, self.options):
             return await handler()
 
     async def wrap_model_request(self, ctx: ai.RunContext[Any], *, request_context: Any, handler: Any) -> Any:
@@ -213,11 +222,8 @@ class _Toolset(ai.WrapperToolset[Any]):
     run: WorkflowRun
 
     async def get_tools(self, ctx: ai.RunContext[Any]) -> dict[str, Any]:
-        token = mcp.tool_changes.set(self.run.tool_changes)
-        try:
+        with setting(mcp.tool_changes, self.run.tool_changes):
             return await super().get_tools(ctx)
-        finally:
-            mcp.tool_changes.reset(token)
 
     async def call_tool(
         self, name: str, tool_args: dict[str, Any], ctx: ai.RunContext[Any], tool: Any

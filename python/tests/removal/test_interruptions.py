@@ -101,3 +101,25 @@ def test_each_hint_leads_to_the_running_cluster(
 def test_a_node_exits_unless_its_process_was_recorded(network: Network) -> None:
     machine = network.add("machine", "10.0.0.1")
     assert "was interrupted" in machine.run("! snakepit node --await-record < /dev/null")
+
+
+def test_a_second_removal_does_not_restore_the_source_of_the_first(network: Network) -> None:
+    machine = network.add("machine", "10.0.0.1")
+    machine.run(f"{UP} --nodes 1 --workers 0; snakepit session create earlier; {DOWN}; {MOVE}")
+    assert "sessions, up to 20" in machine.run(RESTORE)
+    machine.run(f"snakepit session create later; {DOWN}; ! {MOVE}")
+    assert "pass the moved directory to --from" in str(attempt(machine, RESTORE))
+    machine.run(f"mv {NEW} {OLD}")
+    assert "move the inner directory out" in str(attempt(machine, RESTORE))
+    machine.run(f"mv {OLD}/default last; {UP} --from last; snakepit session show later")
+
+
+def test_giving_up_a_restore_keeps_its_source_and_drops_its_keys(network: Network) -> None:
+    machine = network.add("machine", "10.0.0.1")
+    for name in ("a", "b"):
+        machine.run(f"{UP} --dir data/{name} --nodes 1 --workers 0; {DOWN} --dir data/{name}")
+    machine.run(f"! {UP} --dir data --from data/a --remove-session missing; test -e data/cluster.key")
+    restore = f"{UP} --dir data --from data/b"
+    names = str(attempt(machine, restore)).rpartition(": ")[2]
+    machine.run(f"(cd data; rm -rf {re.sub(r',| and', '', names)}); {restore}")
+    machine.run("cmp data/cluster.key data/b/cluster.key; test -e data/a/cluster.json")

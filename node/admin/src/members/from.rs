@@ -9,6 +9,7 @@ use snakepit_backup::restore::{OldEvents, RemovalReport, RestorePlan};
 use snakepit_client::{Client, Member, Moment};
 use snakepit_local::inherit::{Overrides, Predecessor};
 use snakepit_local::{BASE_PORT, Layout, NODES, Record, settings};
+use snakepit_report::format::{time, without_fraction};
 use snakepit_report::{Error, Notes, Result, failed, file, tell};
 use snakepit_storage::MembershipRecord;
 use snakepit_storage::restore::{Purpose, RestoreSource};
@@ -30,6 +31,7 @@ impl OldData {
     pub fn open(path: &Path, at: Option<Moment>, notes: Notes) -> Result<Self> {
         let cluster = path.is_dir().then(|| Predecessor::find(path)).transpose()?;
         let mut cluster = cluster.flatten();
+        cluster.as_ref().map_or(Ok(()), check_not_nested)?;
         let mut paths = vec![path.to_owned()];
         if let Some(old) = cluster
             .as_ref()
@@ -128,9 +130,10 @@ impl OldData {
         let restored = plan.run(self.source, settings, notes).await?;
         tell!(
             notes,
-            "restored {} events and {} sessions",
+            "restored {} events and {} sessions, up to {}",
             restored.events,
-            restored.sessions
+            restored.sessions,
+            without_fraction(&time(restored.time_ms))
         );
         if let Some(report) = RemovalReport::of(scope.as_ref(), &restored, false) {
             for line in report.lines() {
@@ -177,9 +180,33 @@ impl OldData {
     }
 }
 
+/// Refuse a source that contains another directory of the same cluster. `mv default old` has that result if an earlier
+/// removal has left `old` behind, and the outer directory then lacks all later writes.
+fn check_not_nested(old: &Predecessor) -> Result {
+    let dir = old.layout.dir();
+    let entries = fs::read_dir(dir).map_err(Error::file("read", dir))?;
+    for entry in entries.flatten() {
+        let inner = Layout::new(Some(&entry.path()))?;
+        if let Ok(Some(record)) = Record::find(&inner)
+            && record.cluster_id == old.record.cluster_id
+        {
+            let (dir, inner) = (dir.display(), inner.dir().display());
+            return Err(failed!("{dir} contains another directory of the same cluster, which may have later writes: {inner}")
+                .hint("move the inner directory out, and pass the one that ran last to --from"));
+        }
+    }
+    Ok(())
+}
+
 /// Mark a directory without a record as the target of a restore, and remove the nodes of an unfinished one.
 fn begin(layout: &Layout, source: &Path) -> Result {
-    let is_repeated = layout.restoring().exists();
+    let source = source.canonicalize().unwrap_or_else(|_| source.to_owned());
+    let source = source.as_os_str().as_encoded_bytes();
+    let is_repeated = fs::read(layout.restoring()).is_ok_and(|earlier| earlier == source);
+    if !is_repeated {
+        // The new cluster would get the keys of the earlier source.
+        check_not_restoring(layout)?;
+    }
     let entries = fs::read_dir(layout.dir()).map_err(Error::file("read", layout.dir()))?;
     for id in entries
         .flatten()
@@ -194,17 +221,17 @@ fn begin(layout: &Layout, source: &Path) -> Result {
         }
         fs::remove_dir_all(&folder).map_err(Error::file("remove", &folder))?;
     }
-    file::write(&layout.restoring(), source.as_os_str().as_encoded_bytes())
+    file::write(&layout.restoring(), source)
 }
 
-/// Refuse to create an empty cluster in place of an unfinished restore.
+/// Refuse to create another cluster in place of an unfinished restore.
 pub(super) fn check_not_restoring(layout: &Layout) -> Result {
     let Ok(source) = fs::read(layout.restoring()) else {
         return Ok(());
     };
     let (dir, source) = (layout.dir().display(), String::from_utf8_lossy(&source));
     Err(failed!("the restore from {source} into {dir} has not finished").hint(format!(
-        "run the same `snakepit cluster up --from` command again; to give up instead, delete {dir}"
+        "run the same `snakepit cluster up --from` command again; to give up instead, delete what it has written in {dir}: node-*, node.key, cluster.key, cluster.pub and restoring"
     )))
 }
 

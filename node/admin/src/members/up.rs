@@ -269,13 +269,14 @@ fn check_existing(layout: &Layout, record: &Record, options: &ClusterOptions) ->
         )
         .hint(format!("run {down}, and then {up}")));
     }
-    if options.from.is_some() {
+    if let Some((source, _)) = &options.from {
+        let source = source.display();
         let origin = match record.restored {
             true => "was restored earlier",
             false => "is not the result of a restore",
         };
         return Err(failed!("there is already a cluster in {dir}, which {origin}").hint(format!(
-            "to use it, run {up}; to replace it, run {down}, move its directory away, and run this command again"
+            "to use it, run {up}; to replace it, run {down}, and move its directory away. Then pass the moved directory to --from if you need its latest writes, which {source} may lack"
         )));
     }
     if let Some(node) = running {

@@ -82,7 +82,7 @@ def test_one_machine(
     machine.run("snakepit log checkpoint > saved.checkpoint; cp .local/state/snakepit/default/cluster.pub .")
     with connected_application(laptop, add_user(machine)):
         for block in (*trial, *examples, *search):
-            reader.type(block.text.replace(POLICY, option))
+            reader.type(block.text.replace(POLICY, option).replace("search -", "search - <<< hunter2"))
     assert "VariableRegistered" in machine.run("snakepit log search hunter2 --dir .local/state/snakepit/old")
     check_shop(machine)
     assert machine.run("snakepit var get n -s shop") == "7\n"

@@ -16,7 +16,7 @@ pub(crate) fn note_search(removals: &[Removal], query: &EventQuery) {
 /// For a list that begins at a time, in milliseconds since 1970.
 pub(crate) fn note_since(removals: &[Removal], since_ms: u64) {
     if let Some(remark) = remark_at(removals, Moment::TimeMs(since_ms)) {
-        note!("{remark}, so sessions and calls that had ended by then may be missing");
+        note!("{remark}, so sessions, jobs and calls that had ended by then may be missing");
     }
 }
 

@@ -91,7 +91,7 @@ impl Jobs {
             .replica
             .read_blocking(|state| Ok(remark(state.removals()?)));
         if let Ok(Some(remark)) = read.await {
-            let hint = format!("{remark}, with the jobs of sessions that had ended by then");
+            let hint = format!("{remark}, so jobs that had ended by then may be missing");
             not_found.message = match split_hint(&not_found.message) {
                 (message, None) => join_hint(message, &hint),
                 (message, Some(other)) => join_hint(message, &format!("{other}; {hint}")),

@@ -1,5 +1,6 @@
 //! `snakepit log search`: lists the events that hold a value.
 
+use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
 use futures_util::TryStreamExt as _;
@@ -12,7 +13,7 @@ use snakepit_report::notes::Progress;
 
 use crate::input::files;
 use crate::output::{Cell, Column, print_note};
-use crate::{Context, Error, Result, note};
+use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -41,7 +42,12 @@ const COLUMNS: &[Column<Match>] = &[
 
 pub(super) async fn run(context: &Context, args: Args) -> Result {
     let value = match args.value.as_str() {
-        "-" => files::read_text("-".as_ref())?.trim().to_owned(),
+        "-" => {
+            if io::stdin().is_terminal() {
+                note!("paste the value, then press Enter and Ctrl-D");
+            }
+            files::read_text("-".as_ref())?.trim().to_owned()
+        }
         _ => args.value,
     };
     if value.is_empty() {
@@ -77,10 +83,10 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
         note!("the encrypted values in {sealed} of sealed sessions were not searched");
     }
     if searched < last {
-        note!(
-            "warning: the source lacks {}",
-            counted(last - searched, "event")
-        );
+        let lacking = counted(last - searched, "event");
+        return Err(failed!(
+            "the search is incomplete, because the source lacks {lacking}"
+        ));
     }
     Ok(())
 }

@@ -33,3 +33,10 @@ def campaign(to: str, outbox: str = "", days: int = 0) -> str:
     if days:
         sleep(days * DAY_S)
     return child.result()
+
+
+@workflow
+def greet(to: str) -> str:
+    welcome = connect().submit("mail", to=to, job_name=f"welcome-{to}")
+    sleep(DAY_S)
+    return welcome.result()

@@ -96,3 +96,19 @@ def test_removing_one_customer_keeps_the_call_records_of_another(site: Site) -> 
     assert "apart from the removed call records" in site.text("log", "verify", "--rewrite-of", old)
     site.json("log", "export", "--out", "whole.jsonl")
     assert verified(site, "whole.jsonl")["removals"][0]["calls"] > 0
+
+
+def test_a_workflow_keeps_the_existing_job_that_its_submit_has_found(site: Site) -> None:
+    site.found("old")
+    with site.connect() as client:
+        client.put_pool("mail", pool_of(job_tools, 1))
+        for to in ("ann", "bob"):
+            client.submit("mail", to=to, job_name=f"welcome-{to}").result(WAIT_S)
+        greeting = client.create_session("ann", ttl_s=30 * DAY_S).submit("greet", to="ann")
+        wait_until(lambda: greeting.status().state == "waiting")
+    [old] = site.stop()
+    site.clock.advance(8 * DAY_S)
+    assert site.restore("new", old, "--remove-before", "7d")["removal"]["removed"]["jobs"] == 1
+    with site.connect() as client:
+        client.resume_jobs()
+        assert client.job(greeting.id).result(WAIT_S) == "ann"

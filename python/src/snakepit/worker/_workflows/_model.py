@@ -154,15 +154,16 @@ class Condition(NamedTuple):
     skips_consumed: bool = False
 
 
-class StepCode(Protocol):
-    """What a step runs, and how its result is stored. `is_threaded` gives it a thread of its own."""
+@dataclass(slots=True)
+class StepCode:
+    """A step's function, and how to store what that returns. `is_threaded` gives it a thread of its own."""
 
-    is_async: bool
-    is_threaded: bool
-    timeout_s: float | None
-    context: contextvars.Context
     function: Callable[[], Any]
     record: Callable[[Any], Recorded]
+    is_async: bool
+    is_threaded: bool = False
+    timeout_s: float | None = None
+    context: contextvars.Context = field(default_factory=contextvars.copy_context)
 
 
 class Inputs(Protocol):

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import contextvars
-import dataclasses
 import hashlib
 import inspect
 import json
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as WireAny
@@ -43,6 +41,7 @@ from snakepit.worker._workflows._model import (
     Recorded,
     Request,
     StepCall,
+    StepCode,
     Verdict,
 )
 from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX, Plan, canonical
@@ -76,18 +75,6 @@ _ALL_SESSIONS: Final = ("x-snakepit-sessions", "all")
 _JOB_RETENTION_MS: Final = 7 * 86_400_000
 _POLL_DELAY_S_MIN: Final = 0.1
 _POLL_DELAY_S_MAX: Final = 600.0
-
-
-@dataclass(slots=True)
-class _RequestCode:
-    """The `StepCode` of a request that is a step."""
-
-    function: Callable[[], Any]
-    record: Callable[[Any], Recorded]
-    is_async: bool
-    is_threaded: bool = False
-    timeout_s: float | None = None
-    context: contextvars.Context = dataclasses.field(default_factory=contextvars.copy_context)
 
 
 class Requests:
@@ -306,7 +293,7 @@ class Requests:
             with guard(), around():
                 return await transport.unary(method, request, timeout_s=timeout_s)
 
-        code = _RequestCode(send_async if is_async else send, record or _record_response, is_async)
+        code = StepCode(send_async if is_async else send, record or _record_response, is_async)
         operation = StepCall(kind, name, canonical(arguments), jobs=self._named_jobs(request), code=code)
         return Plan(operation, lambda recorded: method.response.FromString(recorded.data))
 

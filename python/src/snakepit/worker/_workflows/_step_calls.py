@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextvars
 import inspect
 from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any
@@ -12,7 +11,7 @@ from snakepit._tools import _django
 from snakepit._values._copying import SCALARS
 from snakepit.worker._jobs._steps import Step
 from snakepit.worker._workflows._arguments import Arguments
-from snakepit.worker._workflows._model import Abort, Recorded, StepCall, Unstorable, Verdict
+from snakepit.worker._workflows._model import Abort, Recorded, StepCall, StepCode, Unstorable, Verdict
 
 
 def step_call(
@@ -21,7 +20,13 @@ def step_call(
     """The operation, without its retry options."""
     # Other tasks can change the originals before or while the step runs.
     arguments = Arguments(step.values, positional, named, step.ignored, detaches=True)
-    code = _Function(step, arguments, is_threaded)
+    tries = _Tries(step, arguments)
+    code = StepCode(tries.run, tries.record, step.is_async, timeout_s=step.timeout_s)
+    if not step.is_async and (is_threaded or step.timeout_s is not None):
+        code.is_threaded = True
+        if not is_threaded:
+            # The workflow's thread waits for such a step, so it can lend its connections.
+            tries.connections = _django.connections_of_test_case()
     return StepCall(
         "step",
         step.short_name,
@@ -33,33 +38,24 @@ def step_call(
     )
 
 
-class _Function:
-    """The `StepCode` of a program's step. Each try gets its own copy of the arguments."""
+class _Tries:
+    """Runs the tries of one call, each with its own copy of the arguments."""
 
-    is_threaded = False
-    _connections: Sequence[Any] = ()
+    connections: Sequence[Any] = ()
 
-    def __init__(self, step: Step, arguments: Arguments, is_threaded: bool) -> None:
+    def __init__(self, step: Step, arguments: Arguments) -> None:
         self._step = step
         self._arguments = self._given = arguments
-        self.is_async = step.is_async
-        self.timeout_s = step.timeout_s
-        self.context = contextvars.copy_context()
-        if not step.is_async and (is_threaded or step.timeout_s is not None):
-            self.is_threaded = True
-            if not is_threaded:
-                # The workflow's thread waits for such a step, so it can lend its connections.
-                self._connections = _django.connections_of_test_case()
 
-    def function(self) -> Any:
+    def run(self) -> Any:
         given = self._arguments
         if given.may_change:
             if given.have_changed():
                 problem = f"an argument of step {self._step.short_name} has changed since its call"
                 raise Abort(Verdict("blocked", f"{problem}; hint: pass it a copy"))
             given = self._given = given.copy()
-        if self._connections:
-            with _django.borrow(self._connections):
+        if self.connections:
+            with _django.borrow(self.connections):
                 return self._step.function(*given.positional, **given.named)
         return self._step.function(*given.positional, **given.named)
 

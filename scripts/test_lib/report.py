@@ -15,6 +15,8 @@ _EXPECTED_SKIPS = (
     "no free-threaded Python with grpcio",
     # GitHub's machines have a newer C library than the container image.
     "the image needs wheels that were built on Debian 12 or older",
+    # The suite of agent laws runs every case against every framework, and names the exceptions.
+    "not for this framework: ",
 )
 # What `snakepit_cluster_tests::skip` prints.
 _RUST_SKIP = re.compile(r"^skipped: (.*)", re.MULTILINE)

@@ -29,7 +29,8 @@ def stream_of(*updates: JobUpdate, **options: Any) -> ToolStream[Any]:
     for update in (JobUpdate(job_id="j@s"), *updates):
         job.receive(update)
     call = replace(job.call(), request=ExecuteToolRequest(tool_name="words"))
-    return ToolStream(Mock(count=1, budget_s=lambda *_: 1.0), call, CallOptions(), job=job, **options)
+    endpoints = Mock(count=1, budget_s=lambda *_: 1.0, explain=lambda error: error)
+    return ToolStream(endpoints, call, CallOptions(), job=job, **options)
 
 
 def test_the_position_follows_each_item_however_it_is_read() -> None:

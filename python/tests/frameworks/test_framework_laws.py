@@ -61,7 +61,7 @@ class Stage:
 
     def build(self, *rounds, api=None, more_tools=(), **options):
         if api is not None and api not in self.kind.apis:
-            pytest.skip("the framework has no client for this API")
+            pytest.skip("not for this framework: it has no client for this API")
         self.provider.scripts["lead"] = rounds
         setup = Setup(api or self.kind.apis[0], self.provider.url, **{"tools": [self.pay]} | options)
         adapter = self.adapter = self.kind(setup)
@@ -111,7 +111,7 @@ def stage(request):
     kind = importlib.import_module(f"tests.frameworks.adapter_{request.param}").Adapter
     for part, reason in kind.exempt.items():
         if all(word in request.node.name for word in part.split()):
-            pytest.skip(reason)
+            pytest.skip(f"not for this framework: {reason}")
     with Provider() as provider, contextlib.ExitStack() as stack:
         yield Stage(kind, provider, stack)
 

@@ -44,9 +44,13 @@ def test_dropping_the_stream_cancels_the_job(client):
     assert next(stream) == 0
     job = client.job(stream.job_id)
     del stream
-    gc.collect()
-    with pytest.raises(errors.JobCancelled):
-        job.result(WAIT_S)
+
+    def is_cancelled():
+        # An async client's loop runs on another thread, which can still refer to the stream for a moment.
+        gc.collect()
+        return job.status().state == "cancelled"
+
+    wait_until(is_cancelled)
 
 
 def test_a_broken_request_resumes_and_leaving_still_cancels(node):

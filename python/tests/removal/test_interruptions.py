@@ -13,6 +13,7 @@ from tests.manual.manual import commands
 from tests.removal.shops import add_user, connected_application, prepare_project
 from tests.support.machines import Machine, Network
 from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import eventually
 
 pytestmark = needs_nodes
 
@@ -59,11 +60,14 @@ def kill_restore(machine: Machine, stage: str) -> None:
 def finish(machine: Machine) -> None:
     machine.run("snakepit cluster status --wait 60s")
     machine.run(f"{VERIFY}; {RESUME}; rm -r {OLD}")
-    nodes = json.loads(machine.run("snakepit cluster status -o json 2> /dev/null"))
-    assert sorted((node["role"], node["jobs_paused"]) for node in nodes) == [
-        ("follower", False),
-        ("leader", False),
-    ]
+
+    def check() -> None:
+        nodes = json.loads(machine.run("snakepit cluster status -o json 2> /dev/null"))
+        states = sorted((node["role"], node["jobs_paused"]) for node in nodes)
+        assert states == [("follower", False), ("leader", False)]
+
+    # Each node reports its own state, and the follower applies the resume a moment later.
+    eventually(check)
 
 
 @pytest.mark.timeout(900)

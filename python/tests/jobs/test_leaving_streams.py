@@ -51,6 +51,8 @@ def test_dropping_the_stream_cancels_the_job(client):
         return job.status().state == "cancelled"
 
     wait_until(is_cancelled)
+    with pytest.raises(errors.JobCancelled):
+        job.result(WAIT_S)
 
 
 def test_a_broken_request_resumes_and_leaving_still_cancels(node):

@@ -157,6 +157,24 @@ async fn requests_without_an_id_take_effect_each_time() {
 }
 
 #[tokio::test]
+async fn a_retry_of_a_committed_write_is_not_replicated() {
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    create_session(&cluster).await;
+    set_through(&cluster, 1, 10, "one").await;
+    let metadata = [(headers::REQUEST_ID, "one"), (headers::REPEAT, "yes")];
+    let mut bridge = cluster.bridge(1).await;
+    let mut indexes = Vec::new();
+    for _ in 0..20 {
+        let request = with_metadata(set(10), &metadata);
+        let response = bridge.set_variable(request).await.unwrap();
+        assert_eq!(response.get_ref().new_version, 2);
+        indexes.push(raw::index(&response));
+    }
+    // The node may write entries of its own in between.
+    assert!(indexes.windows(2).any(|it| it[0] == it[1]), "{indexes:?}");
+}
+
+#[tokio::test]
 async fn a_repeated_request_does_not_change_a_later_session() {
     let cluster = Cluster::start(Spec::nodes(1)).await;
     create_session(&cluster).await;

@@ -6,7 +6,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `context` | Admits requests, and builds their context |
-//! | `prepare`, `oversized` | Validate commands before they are proposed |
+//! | `prepare`, `screening` | Validate commands before they are proposed |
 //! | `commits` | Proposes multi-variable commits, and explains their rejections |
 //! | `request_ids`, `job_effects` | Check that a stored answer really belongs to a retried request |
 //! | `reads` | Barriers, and reads of rows |
@@ -31,10 +31,10 @@ mod key_ledger;
 mod key_sync;
 pub(crate) mod last_rules;
 pub(crate) mod monitor;
-mod oversized;
 mod prepare;
 mod reads;
 pub(crate) mod request_ids;
+mod screening;
 pub(crate) mod sealing;
 pub(crate) mod segments;
 mod subjects;
@@ -63,7 +63,7 @@ use self::completeness::CompletenessTracker;
 pub use self::disk_space::{DiskSpace, disk_full_error};
 pub use self::integrity::{Integrity, IntegrityStatus};
 use self::job_effects::JobEffect;
-use self::oversized::ScreeningResult;
+use self::screening::ScreeningResult;
 pub(crate) use self::sealing::is_sealed;
 pub(crate) use self::subjects::Subjects;
 use crate::failure::{Failure, request_id_reused};
@@ -246,7 +246,7 @@ impl Replica {
         } else {
             // Copying an oversized command would double its memory use. Catch up with the leader instead, which makes a
             // retry unlikely.
-            Box::pin(oversized::catch_up(self, context)).await?;
+            Box::pin(screening::catch_up(self, context)).await?;
         }
         // The origin is needed below to check a stored answer. Only clone it if `retry_copy` doesn't already have it.
         let origin =
@@ -255,10 +255,12 @@ impl Replica {
         let proposed = loop {
             let prepared_command = self.prepare_command(context, command).await?;
             let effects = JobEffect::all_from_command(&prepared_command.body);
-            let is_within_limits = prepared_command.body.fits(&self.limits());
-            let screening = match is_within_limits {
-                true => ScreeningResult::Propose(prepared_command),
-                false => Box::pin(oversized::screen(self, context, prepared_command)).await?,
+            let needs_screening = !prepared_command.body.fits(&self.limits())
+                || (has_client_request_id
+                    && screening::seems_answered(self, &prepared_command).await?);
+            let screening = match needs_screening {
+                true => Box::pin(screening::screen(self, context, prepared_command)).await?,
+                false => ScreeningResult::Propose(prepared_command),
             };
             // Signal that the command is in the proposal queue. It gets there when the proposal is first polled, and
             // `join` polls this future right afterwards.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import pickle
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -182,7 +183,10 @@ class Draft:
             stored = _as_list(name, self._scope.codec.decode(*written.value))
         items = self._with_items([] if written.deleted and not written.value else stored, written)[-count:]
         if any(type(item) in (list, dict) for item in items):
-            self._watch_own(name, items, is_slice=True)
+            # A pickle is the quickest deep copy.
+            original = partial(pickle.loads, pickle.dumps(items))
+            self._copies = self._copies or _lost_changes.Copies(self._scope.codec)
+            self._copies.watch(name, items, original, _place(), is_slice=True)
         return items
 
     def exists(self, name: str) -> Steps[bool]:
@@ -215,7 +219,7 @@ class Draft:
             self._copies = self._copies or _lost_changes.Copies(self._scope.codec)
             self._copies.watch(name, copy, partial(self._current, name, variable, written), _place())
 
-    def _watch_own(self, name: str, value: Any, *, is_slice: bool = False) -> None:
+    def _watch_own(self, name: str, value: Any) -> None:
         """Watch a value that can't be decoded from the variable again."""
         if type(value) in (list, dict):
             codec = self._scope.codec
@@ -223,7 +227,7 @@ class Draft:
             # A default need not be storable.
             with contextlib.suppress(Invalid):
                 original = partial(codec.decode, *codec.encode(value))
-                self._copies.watch(name, value, original, _place(), is_slice=is_slice)
+                self._copies.watch(name, value, original, _place())
 
     def _current(self, name: str, variable: pb.Variable | None, written: Written) -> Any:
         """A new copy of the value with the changes of this transaction."""

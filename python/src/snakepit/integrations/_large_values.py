@@ -71,7 +71,9 @@ async def resolve(session: AsyncSession, value: Any) -> Any:
 def references(value: Any) -> set[str]:
     """The digests of the files that a value refers to."""
     digests: set[str] = set()
-    _map_leaves(value, lambda leaf: digests.add(_digest_in(leaf)))
+    # Few values have any, and this search is much quicker than visiting each leaf.
+    if _TAG in json.dumps(value, default=repr):
+        _map_leaves(value, lambda leaf: digests.add(_digest_in(leaf)))
     return digests - {""}
 
 

@@ -64,7 +64,7 @@ class Ledger:
             effects["deps"] = changes
             effects["overlaps"] = self._overlaps
         usage = ctx.usage - self._usage
-        self._usage = copy.deepcopy(ctx.usage)
+        self._usage = copy.copy(ctx.usage)
         if usage.requests:
             effects["usage"] = usage
         if events:
@@ -105,7 +105,7 @@ class Ledger:
         self._overlaps = self._running > 0
         if not self._running:
             self.deps.reset()
-            self._usage = copy.deepcopy(ctx.usage)
+            self._usage = copy.copy(ctx.usage)
             self._enqueued = {pending.enqueue_id for pending in ctx.pending_messages or ()}
 
     def _claim_enqueued(self, ctx: ai.RunContext[Any]) -> list[Any]:

@@ -15,9 +15,9 @@ from pydantic_ai.capabilities import AbstractCapability, ProcessEventStream
 
 from snakepit._running import warn_once, workflow_body
 from snakepit._tools._until_stopped import close_async
+from snakepit.integrations._agent_steps import run_step
 from snakepit.integrations._pydantic_ai import internals, runs
 from snakepit.integrations._pydantic_ai.run import Handler
-from snakepit.worker._jobs._steps import step
 
 _MODEL_EVENTS: Final = (ai.PartStartEvent, ai.PartDeltaEvent, ai.PartEndEvent, ai.FinalResultEvent)
 _CALL_EVENTS: Final = ("function_tool_call", "output_tool_call")
@@ -61,7 +61,7 @@ class EventSteps(AbstractCapability[Any]):
             # After a stop, that tool won't run. But the results of running ones are still reported.
             await runs.call_step(deliver, "event", *subject, on_stop="skip")
         else:
-            await step(deliver, name="event", each_call=True)(*subject)
+            await run_step(deliver, "event", *subject)
 
 
 @contextlib.asynccontextmanager

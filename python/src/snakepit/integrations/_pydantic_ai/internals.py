@@ -131,7 +131,7 @@ def isolated(ctx: ai.RunContext[Any]) -> ai.RunContext[Any]:
     guarded: ai.RunContext[Any] = _resolve(_GUARD_CONTEXT)(ctx, unit_noun="step", container_noun="workflow")
     return dataclasses.replace(
         guarded,
-        usage=copy.deepcopy(ctx.usage),
+        usage=copy.copy(ctx.usage),
         messages=list(ctx.messages),
         _event_stream_buffer=[],
         _output_submitter=None,

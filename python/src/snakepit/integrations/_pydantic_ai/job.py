@@ -14,7 +14,7 @@ from typing import Any, Final, TypedDict, cast
 import pydantic_ai as ai
 
 from snakepit._running import current, has_safe_defaults
-from snakepit.integrations._agent_steps import setting
+from snakepit.integrations._agent_steps import run_step, setting
 from snakepit.integrations._pydantic_ai import results
 from snakepit.integrations._pydantic_ai.effects import Effects, Ledger
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
@@ -113,7 +113,7 @@ class JobRun(Run):
         previous = _last_response(ctx)
         calls = [call.tool_call_id for call in previous.tool_calls] if previous and ctx.run_step > 1 else []
         position = [ctx.agent and ctx.agent.name, ctx.prompt, ctx.run_step, calls]
-        [stored] = await Parts().resolve(await step(request, name="model", each_call=True)(position))
+        [stored] = await Parts().resolve(await run_step(request, "model", position))
         self._has_unrecorded_output = "effects" not in stored
         self._follows_sub_agents = "inputs" in stored
         response = self.load_response(stored, has_run=self.is_response_live)
@@ -161,7 +161,7 @@ class JobRun(Run):
             return await Parts().fit([outcome, results.for_model(value), effects, *keys], name)
 
         async with self._lookup(call):
-            stored = await step(execute, name=name, each_call=True)(part.tool_call_id)
+            stored = await run_step(execute, name, part.tool_call_id)
             outcome, value, *rest = await Parts().resolve(stored)
             if not call.has_run:
                 # Some stored results are pairs, without effects.
@@ -200,7 +200,7 @@ class JobRun(Run):
         response = _last_response(ctx)
         position = [response and response.timestamp, response and response.text, ctx.tool_call_id]
         try:
-            stored = await step(process, name="output", each_call=True)(position)
+            stored = await run_step(process, "output", position)
         except _UnstorableError:
             problem = "its output can't be stored, so its output function and validators run in every attempt"
             cannot_replay(problem, hint="return plain data or a top-level data class")

@@ -131,7 +131,7 @@ class Recorder(AbstractCapability[Any]):
     async def after_tool_execute(
         self, ctx: ai.RunContext[Any], *, call: ai.ToolCallPart, result: Any, **_: Any
     ) -> Any:
-        """Keep the result. If there are parallel calls, write it now, because they may fail the turn."""
+        """Keep the result. If a parallel call has none yet, write it now, because that may fail the turn."""
         turn = self.messages(ctx.messages, ctx.run_id)
         messages = self._before + turn
         running = open_calls(messages)
@@ -141,7 +141,7 @@ class Recorder(AbstractCapability[Any]):
             with contextlib.suppress(SnakepitError, ValueError):
                 key = call_key(messages, call.tool_call_id)
                 self.results[key] = result_of(messages, call.tool_call_id, "success", value)
-                if len(running) > 1:
+                if any(call_key(messages, it) not in self.results for it in running):
                     await self._checkpoints.write(turn, {key: self.results[key]})
         return result
 

@@ -51,6 +51,8 @@ class WorkflowRun(Run):
         self.tool_changes = 0
         # For each step of a tool or of output code that is running: a future for its end.
         self._running: list[asyncio.Future[None]] = []
+        # The copy of the messages that the tools of one response share, and the number of that response.
+        self._copied: tuple[int, list[ai.ModelMessage]] = -1, []
 
     def get_ordering(self) -> CapabilityOrdering:
         """Keep the wrappers of other capabilities outside the steps."""
@@ -167,6 +169,12 @@ class WorkflowRun(Run):
                 cannot_replay(f"deps changed during the step {call.name}", hint=hint)
         return outcome, value, stored
 
+    def copy_messages(self, ctx: ai.RunContext[Any]) -> list[ai.ModelMessage]:
+        """The messages for a tool's step. A replay would skip its changes to the originals."""
+        if self._copied[0] != ctx.run_step:
+            self._copied = ctx.run_step, Copier().copy(ctx.messages)
+        return list(self._copied[1])
+
     async def refuse_sub_agent(self, call: Call, hint: str) -> NoReturn:
         """Block the job, but first let the parallel tools finish, which would otherwise run again."""
         while self._running:
@@ -251,9 +259,8 @@ class _Toolset(ai.WrapperToolset[Any]):
         isolated = internals.isolated(ctx)
 
         async def execute() -> Any:
-            own = dataclasses.replace(
-                isolated, usage=copy.deepcopy(isolated.usage), messages=Copier().copy(isolated.messages)
-            )
+            messages = self.run.copy_messages(isolated)
+            own = dataclasses.replace(isolated, usage=copy.copy(isolated.usage), messages=messages)
             try:
                 async with events.forward_emitted(self.run.options.event_stream_handler, own):
                     return results.for_model(await self.wrapped.call_tool(name, tool_args, own, tool))

@@ -124,7 +124,14 @@ def step(
             timeout_s=timeout_s,
             ignore=ignore,
         )
-    definition = Step(function, name, each_call, retries, retry_delay_s, timeout_s=timeout_s, ignore=ignore)
+    return wrap_step(
+        Step(function, name, each_call, retries, retry_delay_s, timeout_s=timeout_s, ignore=ignore)
+    )
+
+
+def wrap_step(definition: Step) -> Any:
+    """The function that runs or replays a step."""
+    function = definition.function
 
     def run(*positional: Any, **named: Any) -> Any:
         _collector.refuse(definition.name)

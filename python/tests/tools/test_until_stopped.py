@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import signal
 import threading
+import time
 from collections.abc import AsyncIterator, Iterator
 from types import SimpleNamespace
 from typing import Any
@@ -13,6 +15,7 @@ import pytest
 
 from snakepit import durable, testing, until_stopped
 from snakepit._running import StopRequest, current
+from snakepit._tools._interruptible import InterruptibleReader
 from tests.support.waiting import WAIT_S, wait_until
 
 
@@ -139,3 +142,16 @@ def test_a_tool_that_returns_a_request_streams_its_items() -> None:
 
     with testing.connect([relay]) as client:
         assert client.submit("relay").result() == "b"
+
+
+def test_a_read_on_the_main_thread_ends_even_if_it_misses_a_signal(monkeypatch: pytest.MonkeyPatch) -> None:
+    request, send = StopRequest(), signal.pthread_kill
+    # This has the effect of a signal that arrives just before the read's system call.
+    monkeypatch.setattr(signal, "pthread_kill", lambda *_: monkeypatch.setattr(signal, "pthread_kill", send))
+
+    def items() -> Iterator[bool]:
+        request.set()
+        time.sleep(WAIT_S)
+        yield True
+
+    assert list(InterruptibleReader(request, None).read(items())) == []

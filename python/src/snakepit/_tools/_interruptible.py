@@ -8,13 +8,15 @@ import threading
 import time
 from collections.abc import Iterator
 from types import FrameType
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from snakepit import _threads
 from snakepit._running import StopRequest
 from snakepit._tools import _scopes
 
 T = TypeVar("T")
+
+_RESEND_INTERVAL_S: Final = 0.05
 
 
 class _Interrupted(BaseException):
@@ -87,7 +89,13 @@ class InterruptibleReader:
 
     def _interrupt(self) -> None:
         if self._can_interrupt:
+            _threads.start("interrupt", self._signal_until_interrupted)
+
+    def _signal_until_interrupted(self) -> None:
+        # A signal that arrives just before the read's system call doesn't end that call.
+        while self._reading_since is not None:
             signal.pthread_kill(self._thread, signal.SIGURG)
+            self._finished.wait(_RESEND_INTERVAL_S)
 
     def _watch(self, timeout_s: float) -> None:
         remaining_s = timeout_s

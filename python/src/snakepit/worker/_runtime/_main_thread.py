@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import select
 import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 
 from snakepit.worker._runtime import _life, _stray_errors
 from snakepit.worker._runtime._executor import new_event_loop
+from snakepit.worker._runtime._signal_wakeup import BRIEF_WAIT_S, SignalWakeup
 
 T = TypeVar("T")
 
@@ -47,6 +49,9 @@ class MainThread:
         self._runs_loop = runs_loop
         # Created here if other threads need it, otherwise at first use on the main thread.
         self._loop = new_event_loop(self._slots) if runs_loop else None
+        self.wakeup = SignalWakeup()
+        if runs_loop:
+            self.loop.add_reader(self.wakeup.reader, self.wakeup.drain)
         self._idle = False
         self._exit_code = 0
         # Whether a coroutine may have left tasks here that continue between calls.
@@ -72,14 +77,19 @@ class MainThread:
         while True:
             with Waiting():
                 if not self._runs_loop:
-                    return queue.get()
+                    try:
+                        return queue.get(timeout=BRIEF_WAIT_S)
+                    except Empty:
+                        pass
                 self._idle = True
                 try:
                     # Async tools run here, so no exception may be active. Only this thread reads the queue.
-                    if queue.empty():
-                        self.loop.run_forever()
-                    else:
+                    if not queue.empty():
                         return queue.get_nowait()
+                    if self._runs_loop:
+                        self.wakeup.during(self.loop.run_forever)
+                    else:
+                        self.wakeup.poll(select.poll())
                 finally:
                     self._idle = False
 
@@ -116,9 +126,13 @@ class MainThread:
 
     def wake(self) -> None:
         """Let `get` check its queue again."""
-        # Otherwise `get` checks the queue before it runs the loop, and callbacks would pile up until then.
-        if self._idle:
+        # Otherwise `get` checks the queue before it waits, and wake-ups would pile up until then.
+        if not self._idle:
+            return
+        if self._runs_loop:
             self.loop.call_soon_threadsafe(self._stop_waiting)
+        else:
+            self.wakeup.wake()
 
     def _stop_waiting(self) -> None:
         # If the loop runs a coroutine for a sync tool, it must not stop. `get` checks the queue after it.

@@ -27,13 +27,14 @@ import asyncio
 import os
 import select
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, cast
 
 from snakepit._proto.worker_v1_pb2 import ToWorker
 from snakepit.worker._calls._invocation import (
     Invocation,
 )
 from snakepit.worker._runtime._main_thread import MainThread, Waiting
+from snakepit.worker._runtime._signal_wakeup import BRIEF_WAIT_S
 from snakepit.worker._scheduling._placement import Placement
 from snakepit.worker._scheduling._slots import QUICK_NS, Signal
 from snakepit.worker._scheduling._sweep import Sweep
@@ -166,7 +167,8 @@ class InlineCalls:
     def read(self, typical_ns: Mapping[str, int]) -> Invocation | None:
         """Wait for calls and admit them. A lone call is returned to run right away; others are queued."""
         with Waiting():
-            for descriptor, _ in self._poll.poll():
+            ready = self._poll.poll(1000 * BRIEF_WAIT_S)
+            for descriptor, _ in ready or cast("MainThread", self._main).wakeup.poll(self._poll):
                 if descriptor == self._wake_fd:
                     os.eventfd_read(descriptor)
         invocation: Invocation | None = None

@@ -8,14 +8,13 @@ from collections.abc import Iterator
 from snakepit import Transaction, durable, step, tool, workflow
 from snakepit._client import _sent_values
 from snakepit.worker._calls import _stored_steps
-from snakepit.worker._jobs import _item_sender
 from snakepit.worker._wire import _outbox
 from tests.support.waiting import FOREVER_S
 
 # No timer may fire: prefetched values and attempts stay fresh, and batched tokens leave with the result.
 _sent_values.FRESH_S = FOREVER_S
 _stored_steps.FRESH_S = FOREVER_S
-_outbox.DRAFT_INTERVAL_S = _item_sender.DRAFT_INTERVAL_S = FOREVER_S
+_outbox.DRAFT_INTERVAL_S = FOREVER_S
 
 
 @tool

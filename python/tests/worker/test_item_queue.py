@@ -10,8 +10,8 @@ from unittest import mock
 import pytest
 
 from snakepit._proto.worker_v1_pb2 import FromWorker, Result
-from snakepit.worker._jobs import _item_sender
 from snakepit.worker._jobs._item_sender import ItemSender
+from snakepit.worker._wire import _outbox
 from snakepit.worker._wire._item_queue import Item
 from snakepit.worker._wire._outbox import DRAFT_INTERVAL_S, Outbox
 from tests.support.waiting import WAIT_S
@@ -56,13 +56,11 @@ class Connection:
         self.now = 0.0
         self.sent: list[Item] = []
         self.flushes: list[Callable[[], None]] = []
-        monkeypatch.setattr(_item_sender, "time", SimpleNamespace(monotonic=lambda: self.now))
-        outbox = mock.Mock(send_item=self._send_item, flush_drafts_later=self.flushes.append)
-        self.sender = ItemSender(outbox)
-
-    def _send_item(self, item: Item, _bytes: int) -> bool:
-        self.sent.append(item)
-        return False
+        monkeypatch.setattr(_outbox, "time", SimpleNamespace(monotonic=lambda: self.now))
+        self.outbox = Outbox(mock.Mock(), lambda _: None)
+        monkeypatch.setattr(self.outbox, "flush_drafts_later", self.flushes.append)
+        monkeypatch.setattr(self.outbox._items, "add", lambda item, _bytes: self.sent.append(item))
+        self.sender = ItemSender(self.outbox)
 
 
 def test_only_the_first_item_and_one_after_a_pause_leave_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -77,6 +75,17 @@ def test_only_the_first_item_and_one_after_a_pause_leave_at_once(monkeypatch: py
     assert connection.sent[1:] == [(*token(CHAT, 4), b'"abc"', b'"abc"'), token(CHAT, 5)]
 
 
+def test_a_slow_job_waits_for_the_timer_while_others_send(monkeypatch: pytest.MonkeyPatch) -> None:
+    connection = Connection(monkeypatch)
+    connection.sender.add(token(CHAT, 1))
+    connection.now += DRAFT_INTERVAL_S
+    ItemSender(connection.outbox).add(token(OTHER, 1))
+    connection.sender.add(token(CHAT, 2))
+    assert connection.sent == [token(CHAT, 1), token(OTHER, 1)]
+    connection.flushes.pop()()
+    assert connection.sent[2:] == [token(CHAT, 2)]
+
+
 def test_a_run_has_one_type_no_payload_and_no_large_item(monkeypatch: pytest.MonkeyPatch) -> None:
     connection = Connection(monkeypatch)
     kinds = [("a", None)] * 3 + [("b", None), ("b", b"x"), ("b", b"x"), ("b", None), ("b", None)]
@@ -89,7 +98,7 @@ def test_a_run_has_one_type_no_payload_and_no_large_item(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("sends_runs", [True, False])
 def test_jobs_share_a_timer_and_a_message(monkeypatch: pytest.MonkeyPatch, sends_runs: bool) -> None:
-    monkeypatch.setattr(_item_sender, "DRAFT_INTERVAL_S", float("inf"))
+    monkeypatch.setattr(_outbox, "DRAFT_INTERVAL_S", float("inf"))
 
     async def run() -> FromWorker:
         loop = mock.Mock(wraps=asyncio.get_running_loop(), call_later=mock.Mock())

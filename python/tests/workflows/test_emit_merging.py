@@ -7,8 +7,6 @@ import types
 
 import pytest
 
-from snakepit.worker._wire._outbox import DRAFT_INTERVAL_S
-from snakepit.worker._workflows import _parts
 from snakepit.worker._workflows._parts import DraftSender, Parts, encode
 
 FIRST_SEED = int(os.environ.get("SNAKEPIT_SEED", "1"))
@@ -17,22 +15,20 @@ TOKENS = ("a", "", '"', "\\", "\n", "😀", "x" * 5_000)
 
 
 class Connection:
-    """An outbox whose timer the test fires, and the clock."""
+    """An outbox whose timer the test fires."""
 
     def __init__(self):
-        self.now = 1000.0
+        self.is_quiet = True
         self.items = []
         self.flushes = []
         self.is_full = False
         self.sender = DraftSender(types.SimpleNamespace(sequence=1, item_count=0), self)
 
-    def monotonic(self):
-        return self.now
-
     def is_congested(self, _sequence):
         return self.is_full
 
     def send_item(self, item, _bytes):
+        self.is_quiet = False
         self.items.append(json.loads(item[3]))
 
     def flush_drafts_later(self, flush):
@@ -47,10 +43,8 @@ class Connection:
 
 
 @pytest.fixture
-def connection(monkeypatch):
-    connection = Connection()
-    monkeypatch.setattr(_parts, "time", connection)
-    return connection
+def connection():
+    return Connection()
 
 
 def emit(parts, name, value):
@@ -63,7 +57,7 @@ def test_only_tokens_in_quick_succession_wait(connection):
         emit(parts, "chat", token)
     assert connection.texts() == ["a"]
     connection.tick()
-    connection.now += 2 * DRAFT_INTERVAL_S
+    connection.is_quiet = True
     emit(parts, "chat", "d")
     emit(parts, "thoughts", "e")
     emit(parts, "chat", "x" * 20_000)
@@ -85,7 +79,7 @@ def test_after_each_tick_the_items_add_up_to_what_was_emitted(connection, seed):
     steps = {step: Parts(connection.sender, step, f"{step}/{{}}".format) for step in ("one", "two")}
     emitted, progress = {}, None
     for number in range(200):
-        connection.now += dice.choice([0, 0, 0, DRAFT_INTERVAL_S * 2])
+        connection.is_quiet |= dice.random() < 0.25
         step, name = dice.choice(list(steps)), dice.choice(["chat", "thoughts"])
         if dice.random() < 0.03:
             steps[step].discard()

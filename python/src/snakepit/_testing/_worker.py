@@ -181,6 +181,11 @@ class Worker:
         except errors.Refused as error:
             attempt.stop_reason = (CANCELLED, error.message)
 
+    @property
+    def is_quiet(self) -> bool:
+        """Always, so that each item leaves at once."""
+        return True
+
     def flush_drafts_later(self, flush: Callable[[], None]) -> None:
         """Flush at once, so that a test's items don't depend on its timing."""
         flush()

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import math
 import threading
-import time
 from itertools import zip_longest
 from typing import Final, cast
 
 from snakepit.worker._wire._item_queue import OVERHEAD_BYTES, Item
-from snakepit.worker._wire._outbox import DRAFT_INTERVAL_S, Outbox
+from snakepit.worker._wire._outbox import Outbox
 
 # More is sent without waiting. The outbox treats a run as one item, so it must fit the lowest message limit.
 _UNSENT_BYTES_MAX: Final = 16 << 10
@@ -18,8 +16,8 @@ _UNSENT_BYTES_MAX: Final = 16 << 10
 class ItemSender:
     """Sends the items of one generator, which must be numbered consecutively. For any thread.
 
-    The first item leaves at once, as does any after a pause. The others wait for the outbox's timer. Call
-    `flush` before the job's result is sent.
+    The first item leaves at once, as does any in a quiet worker. The others wait for the outbox's timer.
+    Call `flush` before the job's result is sent.
     """
 
     def __init__(self, outbox: Outbox) -> None:
@@ -27,7 +25,7 @@ class ItemSender:
         self._lock = threading.RLock()
         self._unsent: list[Item] = []
         self._unsent_bytes = 0
-        self._sent_at = -math.inf
+        self._is_first = True
         # Whether the job was ahead of the connection when it last sent items.
         self.is_congested = False
 
@@ -41,7 +39,7 @@ class ItemSender:
                 self._send(item, size)
             elif self._unsent:
                 self._unsent.append(item)
-            elif time.monotonic() - self._sent_at >= DRAFT_INTERVAL_S:
+            elif self._is_first or self._outbox.is_quiet:
                 self._send(item, size)
             else:
                 self._unsent.append(item)
@@ -62,7 +60,7 @@ class ItemSender:
 
     def _send(self, item: Item, size: int) -> None:
         self._unsent_bytes = 0
-        self._sent_at = time.monotonic()
+        self._is_first = False
         self.is_congested = self._outbox.send_item(item, size)
 
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import Context
@@ -58,6 +60,7 @@ class Outbox:
         self.sends_runs = False
         self._draft_flushes: deque[Callable[[], None]] = deque()
         self._are_drafts_planned = False
+        self._item_sent_at = -math.inf
 
     def post(self, item: Result | Chunk) -> None:
         """Send a result or a chunk. Can be called from any thread."""
@@ -83,9 +86,15 @@ class Outbox:
         """
         if value_bytes > self._item_bytes_max:
             return False
+        self._item_sent_at = time.monotonic()
         self._items.add(item, value_bytes)
         self.wake()
         return self._items.is_full_for(item[0])
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no job has sent an item lately. Otherwise, the next one waits to share a message."""
+        return time.monotonic() - self._item_sent_at >= DRAFT_INTERVAL_S
 
     def is_congested(self, sequence: int) -> bool:
         """Whether a job must wait for the connection before it yields again. For any thread."""

@@ -10,14 +10,13 @@ A draft travels as items of the job. Each is a JSON object with the part's `id`,
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 from typing import Any, Final
 
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
 from snakepit.worker._calls._invocation import Invocation
-from snakepit.worker._wire._outbox import DRAFT_INTERVAL_S, Outbox
+from snakepit.worker._wire._outbox import Outbox
 
 # Sizes are those of JSON. The text counts for all parts of a try together, because they share one commit.
 TEXT_BYTES_MAX: Final = 1 << 20
@@ -70,11 +69,10 @@ class DraftSender:
         self._invocation = invocation
         self._outbox = outbox
         self._unsent: dict[_Part, None] = {}
-        self._emitted_at = 0.0
         self.lock = threading.RLock()
 
     def add(self, part: _Part, *, is_data: bool) -> None:
-        """Send what is new in a part. Its start and first text leave at once, as does any after a pause."""
+        """Send what is new in a part. Its start and first text leave at once, as does any in a quiet worker."""
         assert self._outbox is not None  # noqa: S101
         unsent_bytes = len(part.text) - part.sent_bytes
         if part.has_gap or (part.item_count and not (unsent_bytes or is_data)):
@@ -85,10 +83,7 @@ class DraftSender:
             # The last data among the items becomes the job's progress.
             self._unsent.pop(part, None)
         self._unsent[part] = None
-        now = time.monotonic()
-        follows_pause = now - self._emitted_at >= DRAFT_INTERVAL_S
-        self._emitted_at = now
-        if is_first or follows_pause or unsent_bytes > _UNSENT_BYTES_MAX:
+        if is_first or (not is_planned and self._outbox.is_quiet) or unsent_bytes > _UNSENT_BYTES_MAX:
             self._flush()
         elif not is_planned:
             self._outbox.flush_drafts_later(self._flush)

@@ -90,7 +90,7 @@ def test_a_run_has_one_type_no_payload_and_no_large_item(monkeypatch: pytest.Mon
     connection = Connection(monkeypatch)
     kinds = [("a", None)] * 3 + [("b", None), ("b", b"x"), ("b", b"x"), ("b", None), ("b", None)]
     items: list[Item] = [(CHAT, n, url, b"%d" % n, payload) for n, (url, payload) in enumerate(kinds, 1)]
-    large = (CHAT, 9, "b", bytes(1 << 20), None)
+    large = (CHAT, 9, "b", bytes(1 << 19), None)
     for item in (*items, large):
         connection.sender.add(item)
     assert connection.sent == [items[0], (*items[2], b"2"), *items[3:6], (*items[7], b"7"), large]

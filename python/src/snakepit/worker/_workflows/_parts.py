@@ -72,7 +72,7 @@ class DraftSender:
         self.lock = threading.RLock()
 
     def add(self, part: _Part, *, is_data: bool) -> None:
-        """Send what is new in a part. Its start and first text leave at once, as does any in a quiet worker."""
+        """Send what is new in a part. Its start and first text never wait, nor does any in a quiet worker."""
         assert self._outbox is not None  # noqa: S101
         unsent_bytes = len(part.text) - part.sent_bytes
         if part.has_gap or (part.item_count and not (unsent_bytes or is_data)):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 import uuid
-from datetime import UTC, datetime
 
 import pytest
 
@@ -52,11 +51,12 @@ def test_sessions_are_listed_by_id_with_all_filters(client, name):
         return [it.id.removeprefix(name) for it in client.sessions(name + pattern, page_size=1, **filters)]
 
     client.create_session(f"{name}b", metadata={"team": "x", "plan": "free"})["v"] = 1
-    time.sleep(0.01)
-    between = datetime.now(UTC)
-    time.sleep(0.01)
+    time.sleep(0.02)
     client.create_session(f"{name}a[1]", metadata={"team": "x"})
     client.create_session(f"{name}deleted").delete_session()
+    # The cluster's time can differ from this process's clock.
+    later, earlier = (it.created_at for it in client.sessions(f"{name}*"))
+    between = earlier + (later - earlier) / 2
     assert listed() == listed(metadata={"team": "x"}) == ["a[1]", "b"]
     assert (
         listed("?")

@@ -198,16 +198,20 @@ class Worker:
         """Clean up the adapter."""
         for stream in list(self._streams.values()):
             stream.cancel()
-        # The job of an abandoned stream may never return once its event loop is gone.
-        for sequence in list(self._capturing):
-            self._stop_capturing(sequence)
-        with intercepting(self._node.intercept, self._closed):
-            self._resources.close()
+        try:
+            with intercepting(self._node.intercept, self._closed):
+                self._resources.close()
+        finally:
+            # The job of an abandoned stream may never return once its event loop is gone.
+            for sequence in list(self._capturing):
+                self._stop_capturing(sequence)
 
     def _run_with_output(self, invocation: Invocation) -> Result:
         # Test runners replace the standard streams between tests, so ours can't stay installed.
         process_hooks.install()
         self._capturing[invocation.sequence] = True
+        if self._closed.is_set():
+            self._stop_capturing(invocation.sequence)
         try:
             return self._run(invocation)
         finally:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
@@ -29,10 +30,11 @@ class ToolLoop:
         self._main = main
         self._slots = slots
         self._is_exclusive = is_exclusive
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._own_loop: asyncio.AbstractEventLoop | None = None
         self._posted: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
         self._woken = False
+        self._is_closing = False
         self._is_closed = False
         self._is_anyio_sized = False
         # A new context, because the caller's context would keep its call in memory.
@@ -55,7 +57,7 @@ class ToolLoop:
         """Wait for an awaitable, from a thread that runs a sync tool."""
         if self._main is not None and is_main_thread():
             return self._main.run_until_complete(_await(work))
-        return self.submit(_await(work)).result()
+        return self.submit(work if inspect.iscoroutine(work) else _await(work)).result()
 
     async def run_blocking(self, function: Callable[..., T], /, *arguments: Any) -> T:
         """Call a sync function from the loop, without holding up other calls."""
@@ -70,7 +72,11 @@ class ToolLoop:
 
     def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         """Run a coroutine on the loop."""
-        return asyncio.run_coroutine_threadsafe(work, self.loop)
+        with self._lock:
+            if self._is_closing:
+                work.close()
+                raise RuntimeError("the event loop of async tools is closed")
+            return asyncio.run_coroutine_threadsafe(work, self.loop)
 
     def post(self, function: Callable[..., None], *arguments: Any) -> None:
         """Call a function on the loop, in the order of the calls to `post`. The function must not raise."""
@@ -82,8 +88,10 @@ class ToolLoop:
 
     def close(self) -> None:
         """Stop the loop's own thread, if there is one, without waiting for running work."""
-        if self._own_loop is not None and not self._is_closed:
-            self._own_loop.call_soon_threadsafe(self._stop)
+        with self._lock:
+            if self._own_loop is not None and not self._is_closing:
+                self._own_loop.call_soon_threadsafe(self._stop)
+            self._is_closing = True
 
     def _run_posted(self) -> None:
         self._woken = False
@@ -103,7 +111,10 @@ class ToolLoop:
         """Run the loop until `close`, even if a tool stops it."""
         asyncio.set_event_loop(loop)
         with contextlib.closing(loop):
-            while not self._is_closed:
+            # Python would warn about a task that has never started, whenever it collects that task.
+            while not self._is_closed or any(map(_is_unstarted, asyncio.all_tasks(loop))):
+                if self._is_closed:
+                    loop.call_soon(loop.stop)
                 try:
                     loop.run_forever()
                 except (SystemExit, KeyboardInterrupt) as error:
@@ -113,6 +124,11 @@ class ToolLoop:
     def _stop(self) -> None:
         self._is_closed = True
         self.loop.stop()
+
+
+def _is_unstarted(task: asyncio.Task[Any]) -> bool:
+    work = task.get_coro()
+    return inspect.iscoroutine(work) and inspect.getcoroutinestate(work) == inspect.CORO_CREATED
 
 
 async def _await(work: Awaitable[T]) -> T:

@@ -41,8 +41,8 @@ def test_finished_jobs_are_gone_and_open_ones_finish_once(site: Site) -> None:
         assert all(job.result(WAIT_S) for job in finished)
         assert state_at_end(client.submit("bounce", to=mark("failed"))) == "failed"
         sleeper = client.submit("campaign", to=mark("kept"), outbox=str(outbox), days=1)
-        wait_until(lambda: outbox.exists() and sleeper.status().state == "waiting")
-        wait_until(lambda: not list(client.jobs(state=["ready", "running"])))
+        # It is also `waiting` for its child, before its sleep has begun.
+        wait_until(lambda: "waits for a timer" in sleeper.status().reason)
     [old] = site.stop()
     assert in_files(GONE, old) == GONE
     early = site.json("restore", old, "--remove-before", "10min", "--dry-run")["removal"]

@@ -6,7 +6,9 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use snakepit_machine::{Body, CreateSession, Principal, SessionConfig, SessionRow, Value};
+use snakepit_machine::{
+    Body, CreateSession, Principal, SCHEDULES_PREFIX, SessionConfig, SessionRow, Value,
+};
 
 use crate::cron;
 
@@ -104,7 +106,7 @@ impl Cursor {
 
 /// The id of a pool's session.
 pub fn id(pool: &str) -> String {
-    format!("schedules:{pool}")
+    format!("{SCHEDULES_PREFIX}{pool}")
 }
 
 /// The variable with a schedule's [`Cursor`].

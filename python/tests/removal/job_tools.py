@@ -40,3 +40,11 @@ def greet(to: str) -> str:
     welcome = connect().submit("mail", to=to, job_name=f"welcome-{to}")
     sleep(DAY_S)
     return welcome.result()
+
+
+@workflow
+def follow_up(job_id: str) -> str:
+    job = connect().job(job_id)
+    assert job.status().state == "succeeded"
+    sleep(DAY_S)
+    return job.result()

@@ -9,13 +9,11 @@ use std::collections::BTreeMap;
 use crate::rows::read;
 use crate::{
     ConsumedSignal, Event, JobRow, JobRows as _, Row, RowKey, RowPrefix, Rows, RowsError, RowsMut,
+    SCHEDULES_PREFIX,
 };
 
 /// Maximum number of chains for one variable. Without its chain, a wait only takes longer to find the same write.
 const CHAINS_MAX: usize = 16;
-
-/// How the ids of the sessions begin in which declared schedules run.
-const SCHEDULES_PREFIX: &str = "schedules:";
 
 /// The writes of a variable that were consumed before a job's first submit.
 #[derive(Clone, Copy, Debug)]

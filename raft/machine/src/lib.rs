@@ -57,11 +57,11 @@ pub use event::{
     CallRead, CallRecord, Cause, Event, EventCall, Origin, Past, Payload, Principal, Removal,
 };
 pub use job::{
-    ATTEMPT_PREFIX, AttemptRow, ConsumedSignal, Dependent, EntryPhase, JobEnding, JobOptions,
-    JobOutcome, JobPlace, JobQueue, JobRow, JobRules, JobState, JobSteps, JobWaiters, LineLinks,
-    OPEN_EPOCH, OpenWait, PaceRow, PausesRow, Postponement, Rate, ReadyKey, SERIAL_GUESS,
-    SerialGuess, SessionJobsRow, ToolJobsRow, WorkflowRow, attempt_id, attempt_node, attempt_of,
-    check_job_name, submit_digest,
+    ATTEMPT_PREFIX, AttemptRow, ConsumedSignal, Dependent, EntryPhase, JOBS_PREFIX, JobEnding,
+    JobOptions, JobOutcome, JobPlace, JobQueue, JobRow, JobRules, JobState, JobSteps, JobWaiters,
+    LineLinks, OPEN_EPOCH, OpenWait, PaceRow, PausesRow, Postponement, Rate, ReadyKey,
+    SCHEDULES_PREFIX, SERIAL_GUESS, SerialGuess, SessionJobsRow, ToolJobsRow, WorkflowRow,
+    attempt_id, attempt_node, attempt_of, check_job_name, jobs_session, submit_digest,
 };
 pub use job_lookup::{JobRows, JobWait};
 pub use job_marks::{

@@ -17,14 +17,17 @@ pub enum Hold {
     RateLimit,
     /// A job that stays may need it.
     Linked,
+    /// A sealed workflow, whose journal is encrypted, may have named it.
+    Sealed,
 }
 
-const HOLDS: [Hold; 5] = [
+const HOLDS: [Hold; 6] = [
     Hold::InUse,
     Hold::Recent,
     Hold::Signal,
     Hold::RateLimit,
     Hold::Linked,
+    Hold::Sealed,
 ];
 
 /// A job, by the position of its submit. At other positions, a node only groups links.
@@ -45,10 +48,12 @@ pub(super) struct Node {
     /// While it is only guessed to be serial: when its timer fires, milliseconds since 1970, or `u64::MAX` without one.
     /// Otherwise 0.
     pub guess_wake_ms: u64,
+    /// If it has ended and is still stored: the first job with its name. Otherwise 0.
+    pub named_since: u64,
 }
 
-impl Entry<7> for Node {
-    fn from_numbers(numbers: [u64; 7]) -> Self {
+impl Entry<8> for Node {
+    fn from_numbers(numbers: [u64; 8]) -> Self {
         let [
             previous,
             links,
@@ -57,6 +62,7 @@ impl Entry<7> for Node {
             user_session,
             flags,
             guess_wake_ms,
+            named_since,
         ] = numbers;
         Self {
             previous,
@@ -68,10 +74,11 @@ impl Entry<7> for Node {
             is_serial: flags & 2 > 0,
             is_in_line: flags & 1 > 0,
             guess_wake_ms,
+            named_since,
         }
     }
 
-    fn numbers(self) -> [u64; 7] {
+    fn numbers(self) -> [u64; 8] {
         let hold = self.hold.map_or(0, |hold| hold as u64);
         let flags = (hold << 2) | (u64::from(self.is_serial) << 1) | u64::from(self.is_in_line);
         [
@@ -82,6 +89,7 @@ impl Entry<7> for Node {
             self.user_session,
             flags,
             self.guess_wake_ms,
+            self.named_since,
         ]
     }
 }
@@ -145,11 +153,16 @@ impl Graph {
         Ok(())
     }
 
-    /// Give [`Hold::Linked`] to every node that a job with a hold leads to.
-    pub(super) fn spread_holds(&mut self) -> io::Result<()> {
+    /// Give [`Hold::Sealed`] to the stored jobs whose names were in use before `sealed_until`, and [`Hold::Linked`] to every
+    /// node that a job with a hold leads to.
+    pub(super) fn spread_holds(&mut self, sealed_until: u64) -> io::Result<()> {
         let (mut job, mut pending) = (self.last_job, Vec::new());
         while job > 0 {
-            let node = self.node(job)?;
+            let mut node = self.node(job)?;
+            if node.hold.is_none() && (1..sealed_until).contains(&node.named_since) {
+                node.hold = Some(Hold::Sealed);
+                self.table.set(&node_key(job), node);
+            }
             if node.hold.is_some_and(|hold| hold != Hold::Linked) {
                 pending.extend([node.links, node.children]);
             }

@@ -13,22 +13,24 @@
 //! | The jobs that it has submitted, in its current run if it is a cron job | Another attempt must find them, not repeat them |
 //! | If it is serial: the jobs that may have been in the same line | Their ends give it its turn |
 //! | If it is serial or scheduled: such jobs that ended later and are still stored | Its retry checks whether they supersede it |
+//!
+//! The names in a sealed journal are encrypted, and an auditor has no keys. But a workflow finds only jobs that are still
+//! stored, so those stay if their name was in use when a stored sealed workflow sent a request that can name a job.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use serde::Deserialize;
 use snakepit_machine::stored::{JobEnded, JobEntryRecorded, JobPostponed, JobSubmitted};
 use snakepit_machine::{
-    Event, JobRows as _, Payload, Postponement, Rows, SERIAL_GUESS, attempt_of,
+    EntryPhase, Event, JOBS_PREFIX, JobRows as _, Payload, Postponement, Rows, SCHEDULES_PREFIX,
+    SEALED_PREFIX, SERIAL_GUESS, attempt_of, jobs_session,
 };
 
 use super::graph::{Graph, Hold, Node};
 use super::table::{Table, hashed_key};
 use crate::error::rows_error;
 
-const JOBS_PREFIX: &str = "jobs:";
-const SCHEDULES_PREFIX: &str = "schedules:";
 /// Nodes mark the sessions that they create with this cache TTL. Clients can only set whole seconds.
 const SHARED_CACHE_TTL_MS: u64 = 1;
 
@@ -56,9 +58,13 @@ pub(super) struct Jobs {
     /// A job with an event from this time on is recent.
     recent_ms: u64,
     graph: Graph,
-    /// The latest job with each name, and the job of each attempt.
+    /// The latest and the first job with each name, and the job of each attempt.
     ids: Table,
     shared: BTreeMap<String, SharedSession>,
+    /// The position by which sealed workflows had sent their requests that can name a job.
+    sealed_until: u64,
+    /// Those that may not be sent yet: the workflow's session and name, and the number of the start entry.
+    sealed_pending: BTreeSet<(String, String, u32)>,
 }
 
 impl Jobs {
@@ -69,6 +75,8 @@ impl Jobs {
             graph: Graph::default(),
             ids: Table::default(),
             shared: BTreeMap::new(),
+            sealed_until: 0,
+            sealed_pending: BTreeSet::new(),
         }
     }
 
@@ -96,7 +104,12 @@ impl Jobs {
             Payload::JobStepStored(body) if body.event > 0 => {
                 self.hold(body.submitted, Hold::Signal)?;
             }
-            Payload::JobEntryRecorded(body) => self.entry_recorded(event.position, body)?,
+            Payload::JobEntryRecorded(body) => {
+                self.entry_recorded(event.position, body)?;
+                if id.starts_with(SEALED_PREFIX) && can_name_jobs(body) {
+                    self.sealed_request(event, body, rows)?;
+                }
+            }
             Payload::JobEnded(body) => self.ended(event, body, rows)?,
             _ => {}
         }
@@ -112,7 +125,10 @@ impl Jobs {
 
     /// Call this after the last event.
     pub(super) fn finish(&mut self) -> io::Result<()> {
-        self.graph.spread_holds()
+        if !self.sealed_pending.is_empty() {
+            self.sealed_until = u64::MAX;
+        }
+        self.graph.spread_holds(self.sealed_until)
     }
 
     /// Keep a job of a shared session after its end.
@@ -155,8 +171,10 @@ impl Jobs {
         }
         let parent = self.job_of_call(&event.cause.call_id)?;
         self.graph.link_child(parent, job)?;
+        let key = name_key(session_number(id), &body.name);
+        let [_, first] = self.ids.get(&key)?;
         self.ids
-            .set(&name_key(session_number(id), &body.name), [job]);
+            .set(&key, [job, if first == 0 { job } else { first }]);
         // No event says when a job that awaits others joins the line.
         if body.due_ms <= event.time_ms || !body.when_ended.is_empty() {
             self.join_line(id, job)?;
@@ -214,7 +232,7 @@ impl Jobs {
         for awaited in entry.wait.iter().flat_map(|wait| wait.jobs.values()) {
             self.graph.link(job, *awaited)?;
         }
-        // Only the state names the jobs of other sessions. It can't be read in a sealed session.
+        // Only the state names the jobs of other sessions.
         let line = entry.state.split(|byte| *byte == b'\n').next();
         let line = line.filter(|line| line.contains(&b'@'));
         let state = line.and_then(|line| serde_json::from_slice::<EntryState>(line).ok());
@@ -234,25 +252,47 @@ impl Jobs {
         Ok(())
     }
 
+    fn sealed_request(
+        &mut self,
+        event: &Event,
+        entry: &JobEntryRecorded,
+        rows: &dyn Rows,
+    ) -> io::Result<()> {
+        let id = &event.session_id;
+        // Without its row, a workflow can neither run nor be retried.
+        if rows.job(id, &entry.name).map_err(rows_error)?.is_none() {
+            return Ok(());
+        }
+        let request = |number| (id.clone(), entry.name.clone(), number);
+        if EntryPhase::from_name(&entry.phase) == Some(EntryPhase::Start) {
+            self.sealed_pending.insert(request(entry.number));
+        } else if entry.start == 0 || self.sealed_pending.remove(&request(entry.start)) {
+            self.sealed_until = event.position;
+        }
+        Ok(())
+    }
+
     fn ended(&mut self, event: &Event, body: &JobEnded, rows: &dyn Rows) -> io::Result<()> {
         let (id, job) = (&event.session_id, body.submitted);
         self.leave_line(id, job)?;
         let node = self.graph.node(job)?;
-        let is_stored = || {
-            let row = rows.ended_job(id, &body.name).map_err(rows_error)?;
-            io::Result::Ok(row.is_some_and(|(_, row)| row.submitted == job))
-        };
+        let row = rows.ended_job(id, &body.name).map_err(rows_error)?;
+        let is_stored = row.is_some_and(|(_, row)| row.submitted == job);
         if let Some(shared) = self.shared.get_mut(id)
             && has_order(id, node.is_serial)
-            && is_stored()?
+            && is_stored
         {
             let group = std::mem::replace(&mut shared.later_ends, event.position);
             self.graph.link(group, job)?;
             self.graph.link(group, event.position)?;
         }
-        let is_in_use = event.time_ms >= self.before_ms || (node.session == 0 && is_stored()?);
+        let is_in_use = event.time_ms >= self.before_ms || (node.session == 0 && is_stored);
         if !is_in_use && node.hold == Some(Hold::InUse) {
-            self.graph.change(job, |node| node.hold = None)?;
+            let [_, first] = self.ids.get(&name_key(node.session, &body.name))?;
+            let named_since = if is_stored { first } else { 0 };
+            self.graph.change(job, |node| {
+                (node.hold, node.named_since) = (None, named_since)
+            })?;
         }
         Ok(())
     }
@@ -335,13 +375,12 @@ pub(crate) fn may_be_shared(session_id: &str) -> bool {
     session_id.starts_with(JOBS_PREFIX) || session_id.starts_with(SCHEDULES_PREFIX)
 }
 
-/// The session in which nodes store the jobs that a user submits without one. `user` is empty without a token.
-fn jobs_session(user: &str) -> String {
-    match user {
-        "" => format!("{JOBS_PREFIX}local"),
-        "local" => format!("{JOBS_PREFIX}local_"),
-        user => format!("{JOBS_PREFIX}{user}"),
-    }
+/// Whether an entry's operation is one of those for which workers list `jobs` in the state, or a step with the same name.
+fn can_name_jobs(entry: &JobEntryRecorded) -> bool {
+    matches!(
+        (entry.kind.as_str(), entry.operation.as_str()),
+        ("relay", _) | ("session", "status") | ("step", "result" | "stop" | "cancel" | "retry")
+    )
 }
 
 /// Whether later jobs can supersede a job.

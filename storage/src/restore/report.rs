@@ -90,8 +90,11 @@ pub struct KeptJobs {
     pub consumed_signals: Vec<String>,
     /// Those on which a rate limit depended at the cut.
     pub rate_limited: Vec<String>,
-    /// The cron jobs that were open at the cut, and so keep the runs that had finished.
-    pub open_cron: BTreeSet<String>,
+    /// Those that a sealed workflow may have named.
+    pub sealed_reads: Vec<String>,
+    /// The cron jobs that were open at the cut, with the number of their finished runs. Each event of a job points to the
+    /// previous one, so no run can go before the job does.
+    pub open_cron: BTreeMap<String, u64>,
 }
 
 /// A session that still exists.
@@ -184,9 +187,10 @@ impl<'a> Tally<'a> {
                 *self.removed_events.entry(id.clone()).or_default() += 1;
             }
             (Payload::JobPostponed(run), Fate::Kept(_)) if run.why == Postponement::Cron.name() => {
-                let hold = self.plan.hold_of(event)?;
-                kept.open_cron
-                    .extend(hold.map(|_| format!("{}@{id}", run.name)));
+                let is_shared = self.plan.hold_of(event)?.is_some();
+                if let Some(job) = is_shared.then(|| format!("{}@{id}", run.name)) {
+                    *kept.open_cron.entry(job).or_default() += 1;
+                }
             }
             (Payload::JobEnded(end), Fate::Kept(_)) => {
                 let job = || format!("{}@{id}", end.name);
@@ -196,6 +200,7 @@ impl<'a> Tally<'a> {
                     Some(Hold::Linked) => kept.linked.push(job()),
                     Some(Hold::Signal) => kept.consumed_signals.push(job()),
                     Some(Hold::RateLimit) => kept.rate_limited.push(job()),
+                    Some(Hold::Sealed) => kept.sealed_reads.push(job()),
                     Some(Hold::InUse) | None => {}
                 }
             }

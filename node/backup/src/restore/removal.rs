@@ -226,6 +226,10 @@ fn kept_jobs(jobs: &KeptJobs) -> Vec<String> {
         (&jobs.linked, "for being linked to a job that stays"),
         (&jobs.consumed_signals, "for having consumed a signal"),
         (
+            &jobs.sealed_reads,
+            "because a sealed workflow may need them",
+        ),
+        (
             &jobs.rate_limited,
             "for counting towards a rate limit at the cut",
         ),
@@ -240,9 +244,10 @@ fn kept_jobs(jobs: &KeptJobs) -> Vec<String> {
     }
     if !jobs.open_cron.is_empty() {
         lines.push(format!(
-            "kept all runs of {} that had not ended: {}",
-            counted(jobs.open_cron.len() as u64, "cron job"),
-            some_of(&jobs.open_cron)
+            "kept {} of {}, because a cron job and its runs are removed only together: {}",
+            counted(jobs.open_cron.values().sum::<u64>(), "finished run"),
+            counted(jobs.open_cron.len() as u64, "open cron job"),
+            some_of(jobs.open_cron.keys())
         ));
     }
     lines
@@ -264,7 +269,7 @@ mod tests {
         let mut rewrite = Rewrite::default();
         rewrite.kept.finished_jobs = KeptJobs {
             recent: 2,
-            open_cron: ["digest@jobs:ada".to_owned()].into(),
+            open_cron: [("digest@jobs:ada".to_owned(), 3)].into(),
             ..KeptJobs::default()
         };
         let report = RemovalReport {
@@ -277,7 +282,7 @@ mod tests {
         assert!(lines[1].starts_with("kept 2 finished jobs"), "{lines:?}");
         assert_eq!(
             lines[2],
-            r#"kept all runs of 1 cron job that had not ended: "digest@jobs:ada""#
+            r#"kept 3 finished runs of 1 open cron job, because a cron job and its runs are removed only together: "digest@jobs:ada""#
         );
     }
 }

@@ -10,7 +10,9 @@ use prost::Message as _;
 use snakepit_client::JobId;
 use snakepit_client::idempotency::{job_name, stable_hash};
 use snakepit_json::canonical;
-use snakepit_machine::{JobRow, JobRows as _, Rejection, RejectionKind, SAFE_DEFAULTS_SINCE};
+use snakepit_machine::{
+    JOBS_PREFIX, JobRow, JobRows as _, Rejection, RejectionKind, SAFE_DEFAULTS_SINCE,
+};
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::Submit;
@@ -21,7 +23,7 @@ use crate::dispatch::journal::start_request_id;
 use crate::failure::Failure;
 use crate::jobs::{STREAMED_KEY, call_to_submit};
 use crate::replica::events::event_at;
-use crate::request::{JOBS_PREFIX, RequestContext, stored_or_current};
+use crate::request::{RequestContext, stored_or_current};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 

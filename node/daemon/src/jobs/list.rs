@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use snakepit_client::JobFilter;
 use snakepit_machine::{
-    ID_BYTES_MAX, JOB_REASON_BYTES_MAX, JobPlace, JobRow, JobRows as _, JobState, Rejection,
-    RowKey, RowsExt as _, attempt_node,
+    ID_BYTES_MAX, JOB_REASON_BYTES_MAX, JOBS_PREFIX, JobPlace, JobRow, JobRows as _, JobState,
+    Rejection, RowKey, RowsExt as _, attempt_node,
 };
 use snakepit_proto::session::{Job, ListJobsRequest, ListJobsResponse, ToolJobs};
 use snakepit_storage::state_store::{JobGroup, JobIndex, JobTime};
@@ -21,7 +21,7 @@ use super::read::{job_from_row, name_awaited_variable};
 use super::workflows::Audience;
 use crate::failure::{Failure, check_length};
 use crate::messages::pages::{ResponseBudget, page_size};
-use crate::request::{JOBS_PREFIX, RequestContext, VerifiedUser};
+use crate::request::{RequestContext, VerifiedUser};
 
 /// The filter value that matches all open states.
 const OPEN: &str = "open";

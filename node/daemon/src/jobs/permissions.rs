@@ -1,13 +1,13 @@
 //! Decides which user a job belongs to, who may read its values, and whether it may still run.
 
-use snakepit_machine::{ID_BYTES_MAX, JobRow, JobRows as _, RowsExt as _};
+use snakepit_machine::{
+    ID_BYTES_MAX, JOBS_PREFIX, JobRow, JobRows as _, RowsExt as _, jobs_session,
+};
 use snakepit_schedule::session::PRINCIPAL_PREFIX;
 
 use super::Jobs;
 use crate::failure::{Failure, check_length};
-use crate::request::{
-    JOBS_PREFIX, Permission, RequestContext, VerifiedUser, has_jobs_config, jobs_session,
-};
+use crate::request::{Permission, RequestContext, VerifiedUser, has_jobs_config};
 
 impl Jobs {
     /// Returns the user on whose behalf a request acts, or an empty string if the caller had no token.

@@ -9,8 +9,9 @@ use snakepit_client::EndedAs;
 use snakepit_keys::Key;
 use snakepit_machine::wording::split_hint;
 use snakepit_machine::{
-    JobEnding, JobPlace, JobRow, JobRows as _, JobState, JobWait, Payload, Postponement, Rejection,
-    RejectionKind, Rows, RowsError, RowsExt as _, SessionRow, attempt_node, is_mark, stored,
+    JOBS_PREFIX, JobEnding, JobPlace, JobRow, JobRows as _, JobState, JobWait, Payload,
+    Postponement, Rejection, RejectionKind, Rows, RowsError, RowsExt as _, SessionRow,
+    attempt_node, is_mark, stored,
 };
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_proto::session::{GetJobRequest, Job, JobAttempt, Submit};
@@ -24,7 +25,7 @@ use crate::failure::{Failure, invalid_data};
 use crate::messages::outcome::LoggedOutcome;
 use crate::replica::events::{cached_event_at, event_at};
 use crate::replica::sealing::{arguments_aad, decrypt_bytes};
-use crate::request::{JOBS_PREFIX, RequestContext};
+use crate::request::RequestContext;
 
 /// Limits on a job's attempt history: attempts returned, events read, and result bytes read.
 const ATTEMPTS_MAX: usize = 100;

@@ -8,7 +8,9 @@ use std::time::Duration;
 use snakepit_client::JobId;
 use snakepit_evidence::removal::remark;
 use snakepit_machine::wording::{join_hint, split_hint, without_hint};
-use snakepit_machine::{JobRow, JobRows as _, JobState, Rejection, RejectionKind, check_job_name};
+use snakepit_machine::{
+    JOBS_PREFIX, JobRow, JobRows as _, JobState, Rejection, RejectionKind, check_job_name,
+};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::{GetJobRequest, Job};
 use snakepit_raft::{JobWatch, ReadError};
@@ -22,7 +24,7 @@ use crate::failure::{ErrorKind, Failure, status_with_metadata};
 use crate::jobs::get_job_request;
 use crate::jobs::read::job_from_row;
 use crate::messages::outcome::LoggedOutcome::{Deadline, Lost};
-use crate::request::{JOBS_PREFIX, RequestContext};
+use crate::request::RequestContext;
 
 /// The longest single wait. Each one starts with a barrier, so a partitioned node doesn't wait forever.
 const WAIT_MAX: Duration = Duration::from_secs(30);

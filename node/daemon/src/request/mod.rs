@@ -33,9 +33,7 @@ pub(crate) use self::options::{RequestOptions, all_sessions_denial};
 pub(crate) use self::principal::{internal_principal, request_principal};
 pub(crate) use self::roles::{INVITATION_ROLE, Permission, is_allowed, role_names, roles_with};
 pub(crate) use self::trail::Trail;
-pub(crate) use self::user::{
-    JOBS_CONFIG, JOBS_PREFIX, VerifiedUser, has_jobs_config, jobs_session,
-};
+pub(crate) use self::user::{JOBS_CONFIG, VerifiedUser, has_jobs_config};
 use crate::failure::Failure;
 use crate::quota::QuotaPermit;
 use crate::telemetry::access::{Access, Kind};

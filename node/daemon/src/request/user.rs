@@ -6,15 +6,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use snakepit_machine::{
-    ID_BYTES_MAX, Principal, RowsError, RowsExt as _, SessionConfig, UserRow, glob,
+    ID_BYTES_MAX, JOBS_PREFIX, Principal, RowsError, RowsExt as _, SessionConfig, UserRow, glob,
+    jobs_session,
 };
 use snakepit_storage::StateStore;
 
 use super::is_allowed;
 use crate::request::Permission;
-
-/// The id prefix of jobs sessions.
-pub(crate) const JOBS_PREFIX: &str = "jobs:";
 
 /// Identifies a jobs session. A client can create an ordinary session with the same id, but not with this config: in
 /// every release, clients set the cache TTL in whole seconds, and it can't be changed later.
@@ -32,16 +30,6 @@ pub(crate) fn has_jobs_config(
     let cached = store.cached_rows().session(session_id);
     let session = cached.or_else(|_| store.rows().session(session_id))?;
     Ok(session.map(|session| session.config == JOBS_CONFIG))
-}
-
-/// Returns the id of a user's jobs session. `user` is empty for callers without a token.
-pub(crate) fn jobs_session(user: &str) -> String {
-    match user {
-        "" => format!("{JOBS_PREFIX}local"),
-        // Keep this user apart from callers without a token. User names can't contain underscores.
-        "local" => format!("{JOBS_PREFIX}local_"),
-        user => format!("{JOBS_PREFIX}{user}"),
-    }
 }
 
 /// A user whom this node has authenticated, for example by a token. The gate adds it to each request's extensions.

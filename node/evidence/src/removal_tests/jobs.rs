@@ -1,5 +1,7 @@
 //! The removal of finished jobs: each link and each hold, and generated lives against a twin that removes nothing.
 
+mod sealed;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -450,7 +452,7 @@ async fn the_report_names_the_cron_jobs_that_keep_their_runs() {
     })
     .await;
     let kept = rewrite.kept.finished_jobs;
-    assert_eq!(Vec::from_iter(kept.open_cron), ["open@jobs:ada"]);
+    assert_eq!(kept.open_cron, [("open@jobs:ada".to_owned(), 1)].into());
     assert_eq!((rewrite.removed.jobs, kept.recent), (1, 1));
 }
 

@@ -24,6 +24,22 @@ pub use crate::stored::{JobOptions, JobRules};
 /// The call ids of attempts, and of the calls that they make, begin with this.
 pub const ATTEMPT_PREFIX: &str = "job:";
 
+/// The id prefix of the sessions that store the jobs which are submitted without one.
+pub const JOBS_PREFIX: &str = "jobs:";
+
+/// The id prefix of the sessions in which declared schedules run.
+pub const SCHEDULES_PREFIX: &str = "schedules:";
+
+/// Returns the id of a user's jobs session. `user` is empty for callers without a token.
+pub fn jobs_session(user: &str) -> String {
+    match user {
+        "" => format!("{JOBS_PREFIX}local"),
+        // Keep this user apart from callers without a token. User names can't contain underscores.
+        "local" => format!("{JOBS_PREFIX}local_"),
+        user => format!("{JOBS_PREFIX}{user}"),
+    }
+}
+
 /// The call id of an attempt: `job:NODE:UNIQUE`. `unique` contains no slash. If it is empty, the result is the prefix of
 /// all attempts of the node.
 pub fn attempt_id(node: u64, unique: &str) -> String {

@@ -6,7 +6,8 @@ use std::io;
 
 use rocksdb::{Direction, IteratorMode, PrefixRange, ReadOptions};
 use snakepit_machine::{
-    Event, JobPlace, JobRow, JobRows as _, JobState, Payload, RowsExt as _, check_job_name,
+    Event, JobPlace, JobRow, JobRows as _, JobState, Payload, RowsExt as _, SCHEDULES_PREFIX,
+    check_job_name,
 };
 
 use super::writes::{self, SessionWrites};
@@ -24,8 +25,6 @@ const SESSION_BYTES_MAX: usize = 4 << 20;
 const EVENT_BYTES: u64 = 256;
 /// How far a job's events are followed back to its last start.
 const JOB_EVENTS_MAX: usize = 16;
-/// The prefix of the sessions that contain the runs of declared schedules.
-const SCHEDULES_PREFIX: &str = "schedules:";
 
 /// What live work needs.
 #[derive(Default)]

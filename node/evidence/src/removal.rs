@@ -16,10 +16,19 @@ pub async fn of_cluster(client: &Client) -> Vec<Removal> {
     history.unwrap_or_default().removals
 }
 
-/// `history before DATE was removed`, with the latest cut; `None` without removals.
+/// What was removed, with the latest cuts; `None` without removals.
 pub fn remark(removals: &[Removal]) -> Option<String> {
-    let before_ms = removals.iter().map(|removal| removal.before_ms).max()?;
-    Some(format!("history before {} was removed", date(before_ms)))
+    let latest = removals.iter().map(|it| it.before_ms).max()?;
+    let general = removals.iter().filter(|it| it.named_sessions == 0);
+    let named = format!("of some sessions that ended before {}", date(latest));
+    Some(match general.map(|it| it.before_ms).max() {
+        None => format!("the history {named} was removed"),
+        Some(cut) if cut == latest => format!("history before {} was removed", date(cut)),
+        Some(cut) => format!(
+            "history before {} was removed, as was that {named}",
+            date(cut)
+        ),
+    })
 }
 
 /// The [`remark`], if a moment is before a cut. The state at that moment is partial, and so is a search from there.
@@ -58,4 +67,32 @@ pub fn describe(removal: &Removal) -> String {
 
 fn date(time_ms: u64) -> String {
     without_fraction(&time(time_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_remark_says_whether_only_named_sessions_were_removed() {
+        let removal = |day: u64, named_sessions| Removal {
+            before_ms: day * 86_400_000,
+            named_sessions,
+            ..Removal::default()
+        };
+        let [first, second] = [1, 2].map(|day| date(removal(day, 0).before_ms));
+        let named = format!("of some sessions that ended before {second}");
+        assert_eq!(
+            remark(&[removal(2, 1)]).unwrap(),
+            format!("the history {named} was removed")
+        );
+        assert_eq!(
+            remark(&[removal(1, 1), removal(2, 0)]).unwrap(),
+            format!("history before {second} was removed")
+        );
+        assert_eq!(
+            remark(&[removal(1, 0), removal(2, 1)]).unwrap(),
+            format!("history before {first} was removed, as was that {named}")
+        );
+    }
 }

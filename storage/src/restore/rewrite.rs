@@ -43,7 +43,7 @@ pub(super) fn check(source: &RestoreSource, scope: &Scope) -> io::Result<()> {
 pub(super) fn check_cuts(removals: &[Removal], last: u64) -> io::Result<()> {
     match removals.iter().max_by_key(|removal| removal.position) {
         Some(removal) if last < removal.position => Err(invalid_input(format_args!(
-            "history before {} was removed, so the state at event {last} is incomplete; hint: restore to event {} or \
+            "some history before {} was removed, so the state at event {last} is incomplete; hint: restore to event {} or \
              later, or use a backup from before the removal",
             utc(removal.before_ms),
             removal.position

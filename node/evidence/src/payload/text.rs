@@ -130,15 +130,9 @@ pub(crate) fn change(payload: &Payload, chars_max: usize) -> String {
                 0 => format!("{} up to {position}", body.source),
                 left_out => format!("{} up to {position}, without {left_out} later", body.source),
             };
-            match body.removals.iter().map(|it| it.before_ms).max() {
+            match crate::removal::remark(&body.removals) {
                 None => text,
-                Some(cut_ms) => {
-                    return format!(
-                        "{}; history before {} was removed",
-                        cut(&text, chars_max),
-                        time(cut_ms)
-                    );
-                }
+                Some(remark) => return format!("{}; {remark}", cut(&text, chars_max)),
             }
         }
         Payload::WorkerBound(body) => {

@@ -218,7 +218,7 @@ class LogState:
         if cuts_ms:
             # This is no `warnings.warn`, which ends programs that treat warnings as errors.
             logging.getLogger("snakepit.log").warning(
-                "history before %s was removed, so this search of the log may be incomplete",
+                "some history before %s was removed, so this search of the log may be incomplete",
                 f"{datetime.fromtimestamp(max(cuts_ms) / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}",
             )
 

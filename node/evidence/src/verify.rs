@@ -30,7 +30,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use self::coverage::Coverage;
 use self::digests::Digests;
-pub use self::rewrite::{VerifiedRewrite, verify_rewrite};
+pub use self::rewrite::{VerifiedRewrite, open_longest, verify_rewrite};
 use crate::bases::is_before;
 use crate::batches::Batches;
 use crate::checkpoint::{Checkpoint, NoteError, VerifyingKey};

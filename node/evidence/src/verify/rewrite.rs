@@ -69,7 +69,7 @@ pub async fn verify_rewrite(
     notes: Notes,
 ) -> Result<VerifiedRewrite> {
     let head = new.tree_head(0).await?;
-    let (old, old_size, _copy) = open_old(old).await?;
+    let (old, old_size, _copy) = open_longest(old).await?;
     let old_head = old.tree_head(old_size).await?;
     if old_head.removals == head.removals {
         return verify_unchanged(new, &old_head, checkpoint).await;
@@ -182,9 +182,9 @@ async fn check_record(new: &LogSource, removals: &[Removal]) -> Result<u64> {
     }
 }
 
-/// The longest of the old logs and its number of events. Killed nodes have their last events only as
+/// The longest log of some backups and stopped nodes, and its number of events. Killed nodes have their last events only as
 /// entries of the Raft log, so these are restored into a temporary directory.
-async fn open_old(paths: &[PathBuf]) -> Result<(LogSource, u64, Option<TempDir>)> {
+pub async fn open_longest(paths: &[PathBuf]) -> Result<(LogSource, u64, Option<TempDir>)> {
     let (mut backups, mut nodes) = (Vec::new(), Vec::new());
     for path in paths {
         match is_backup(path) {
@@ -207,9 +207,8 @@ async fn open_old(paths: &[PathBuf]) -> Result<(LogSource, u64, Option<TempDir>)
         copy = Some(folder);
     }
     if longest == 0 {
-        return Err(
-            failed!("the old log has no events").hint("pass the same sources as to the restore")
-        );
+        return Err(failed!("the source has no events")
+            .hint("pass a backup, or the data directories of a cluster that has run"));
     }
     Ok((LogSource::open(&path)?, longest, copy))
 }

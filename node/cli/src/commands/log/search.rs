@@ -4,9 +4,11 @@ use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
 use futures_util::TryStreamExt as _;
+use snakepit_bucket::is_manifest;
 use snakepit_client::EventQuery;
 use snakepit_evidence::ValueSearch;
-use snakepit_evidence::source::decode;
+use snakepit_evidence::source::{LogSource, decode, warn_left_out};
+use snakepit_evidence::verify::open_longest;
 use snakepit_machine::SEALED_PREFIX;
 use snakepit_report::format::counted;
 use snakepit_report::notes::Progress;
@@ -53,8 +55,14 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     if value.is_empty() {
         return Err(Error::usage("the value to search for is empty"));
     }
-    let source = context.events_in(args.dir.as_deref()).await?;
-    let last = source.tree_head(0).await?.size;
+    let (source, last, _copy) = match &args.dir {
+        Some(dir) => open_longest(std::slice::from_ref(dir)).await?,
+        None => {
+            let source = context.events_in(None).await?;
+            let last = source.tree_head(0).await?.size;
+            (source, last, None)
+        }
+    };
     let mut events = source.events(EventQuery::range(1, last))?;
     let (mut search, mut progress) = (
         ValueSearch::new(value.as_bytes()),
@@ -86,6 +94,15 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
         let lacking = counted(last - searched, "event");
         return Err(failed!(
             "the search is incomplete, because the source lacks {lacking}"
+        ));
+    }
+    if let (LogSource::Backup(backup), Some(dir)) = (&source, &args.dir)
+        && !is_manifest(dir)
+        && !backup.left_out().is_empty()
+    {
+        warn_left_out(backup, print_note);
+        return Err(failed!(
+            "the search is incomplete, because it covers only that backup"
         ));
     }
     Ok(())

@@ -1,4 +1,7 @@
-"""Follows the procedures of erase.md. kubernetes/test_manual.py follows the one for Kubernetes."""
+"""Follows the procedures of erase.md. kubernetes/test_manual.py follows the one for Kubernetes.
+
+The tests in removal/ interrupt them.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.manual.examples import Block, examples_of, read
-from tests.manual.manual import Reader, commands
+from tests.manual.manual import Reader
 from tests.manual.test_remote import PAGE as DEPLOYMENT
 from tests.manual.test_remote import SERVERS, THREE_SERVERS, write_settings
 from tests.removal.shops import add_user, connected_application, prepare_project
@@ -96,6 +99,16 @@ def test_one_machine(
 def test_three_servers(
     network: Network, long_ago: dict[str, str], project: Path, option: str, examples: list[Block]
 ) -> None:
+    reader = start_servers(network, long_ago, project)
+    laptop = reader.machines["laptop"]
+    with connected_application(laptop, add_user(laptop)):
+        for block in examples:
+            reader.type(block.text.replace(POLICY, option))
+    check_shop(laptop)
+
+
+def start_servers(network: Network, long_ago: dict[str, str], project: Path) -> Reader:
+    """The production setup, with a project, an old deleted session, and a login on the laptop."""
     servers = [network.add(name, address) for name, address in SERVERS.items()]
     laptop = network.add("laptop", "10.0.0.11")
     reader = Reader({machine.name: machine for machine in (*servers, laptop)}, servers)
@@ -114,21 +127,4 @@ def test_three_servers(
     reader.type(start.text)
     reader.type("laptop$ snakepit login")
     laptop.run(f"snakepit deploy {project}")
-    stop, restore = (block.text.replace(POLICY, option) for block in examples)
-    with connected_application(laptop, add_user(laptop)):
-        reader.type(stop)
-        interrupt(servers[0], commands(restore)[0].text)
-        reader.type(restore)
-    check_shop(laptop)
-
-
-def interrupt(server: Machine, restore: str) -> None:
-    """Kill the restore. If it was too quick, undo it."""
-    data = "/var/lib/snakepit/data"
-    server.run(
-        f"{restore} & until ls {data}/*.json 2> /dev/null; do sleep 0.002; done; kill -9 $! || true; wait"
-    )
-    if "identity.json" in server.run(f"ls {data}"):
-        server.run(f"rm -r {data}")
-    else:
-        assert "run the same command again" in server.run("! snakepit node --config /etc/snakepit/node.toml")
+    return reader

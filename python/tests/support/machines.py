@@ -65,6 +65,7 @@ export MACHINE=$MACHINE/../$1
 shift
 exec unshare --mount bash -ec 'mount --bind "$MACHINE/var/lib/snakepit" /var/lib/snakepit; exec "$@"' ssh "$@"
 """,
+    "kubectl": 'exec python -P "$ROOT/python/tests/support/kubectl.py" "$@"\n',
     # Runs the command of the unit, whose user must be able to read its files.
     "systemctl": r"""
 unit=$ROOT/packaging/snakepit.service
@@ -76,11 +77,11 @@ for file in /etc/snakepit/*; do
 done
 if [ -e "$MACHINE/pid" ]; then
     pid=$(cat "$MACHINE/pid")
-    kill "$pid"
+    kill "$pid" 2>/dev/null || true
     while kill -0 "$pid" 2>/dev/null; do sleep 0.05; done
     rm "$MACHINE/pid"
 fi
-[ "$1" != stop ] || exit 0
+case $1 in stop | disable) exit 0 ;; esac
 command=$(sed -n 's/^ExecStart=//p' "$unit")
 setsid ${command/\/usr\/bin\//} >> "$MACHINE/log" 2>&1 < /dev/null &
 echo $! > "$MACHINE/pid"

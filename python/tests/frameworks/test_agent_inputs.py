@@ -12,7 +12,9 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
 from pathlib import Path
 from types import MappingProxyType
+from typing import Annotated
 
+import attrs
 import pydantic_ai as ai
 import pytest
 from pydantic import BaseModel, Field, SecretStr
@@ -43,6 +45,24 @@ class Deps:
 class Account(BaseModel):
     name: str = "ann"
     card: str = Field(default="", exclude=True)
+
+
+@dataclass
+class Login:
+    code: Annotated[str, Field(exclude=True)]
+
+
+@attrs.define
+class Card:
+    number: str = attrs.field(repr=False)
+
+
+class Vault:
+    def __init__(self, value):
+        self.value = value
+
+    def get_secret_value(self):
+        return self.value
 
 
 class Customer:
@@ -134,6 +154,7 @@ def test_plain_data_counts_at_any_depth(ann, bob):
         ({"token": "one"}, {"token": "two"}),
         ("postgres://app:one@db/shop", "postgres://app:two@db/shop"),
         (Account(card="1"), Account(card="2")),
+        *((kind("1"), kind("2")) for kind in (Login, Card, Vault)),
         (datetime(2027, 1, 1, tzinfo=UTC), datetime(2027, 1, 2, tzinfo=UTC)),
         (Customer("ann", cache=1), Customer("ann", cache=2)),
         ({"a": 1, "b": 2}, {"b": 2, "a": 1}),
@@ -149,8 +170,8 @@ def test_secrets_times_clients_and_new_fields_do_not_count(first, second):
     assert not difference(Deps(first), Deps(second))
 
 
-def test_stored_digests_stay_valid():
-    """If this fails, an upgrade would block open jobs."""
+def test_stored_digests_stay_valid_and_differ_between_jobs():
+    """If they change, an upgrade would block open jobs."""
 
     def run() -> dict:
         customer = [
@@ -161,15 +182,19 @@ def test_stored_digests_stay_valid():
             "redis://app:s3cret@db/0",
             {1: 2.5},
         ]
-        return RunInputs(history=[["text", "Hi"]], deps=Deps(customer), ignore=(), option="{}").stored
+        inputs = RunInputs(history=[["text", "Hi"]], deps=Deps(customer), ignore=(), option="{}")
+        assert inputs._salted("salt") == {
+            "salt": "salt",
+            "4d813a85": "824160ff40756408",
+            "75dea266": "46761e95fcef5e70",
+            "169d440b": "d790a0d0cb49b4df",
+        }
+        return inputs.stored
 
     with testing.connect([run]) as client:
-        stored = client.submit("run").result()
-    assert stored == {
-        "34806c25": "7f92436d5e0947de",
-        "c6906696": "536fd5a56c585c00",
-        "ecd029c2": "0bbe355270c8098f",
-    }
+        first, second = (client.submit("run").result() for _ in range(2))
+    assert first.keys() & second.keys() == {"salt"}
+    assert not {*first.values()} & {*second.values()}
 
 
 @pytest.mark.parametrize("tool", ["as_job", "as_workflow"])

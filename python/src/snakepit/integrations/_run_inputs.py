@@ -72,7 +72,9 @@ class RunInputs:
         # The keys of a map are data, whereas the fields of a class change only with the code.
         self._is_map = issubclass(type(deps), dict)
         self._digests: dict[str, str] = {}
-        if cast("Invocation", current.get()).steps.is_chat_turn:
+        call = cast("Invocation", current.get())
+        self._salt = digest(call.job and call.job.idempotency_key)
+        if call.steps.is_chat_turn:
             return
         if "history" not in self._ignored:
             self._digests["history"] = digest(_plain(history, is_history=True))
@@ -92,19 +94,21 @@ class RunInputs:
 
     @functools.cached_property
     def stored(self) -> dict[str, str]:
-        """What to store beside an answer. The names of the parts are digests too."""
-        return {self._label(part): value for part, value in self._digests.items()}
+        """What to store beside an answer. With the salt, equal values look different in each job."""
+        return self._salted(self._salt) if self._digests else {}
 
     def check(self, stored: Mapping[str, str] | None) -> None:
         """Block the job unless an answer with these digests fits. Those of earlier releases have none."""
-        if not stored or stored == self.stored:
+        if not stored or stored == (own := self._salted(stored["salt"])):
             return
-        has_keys = self._is_map and self._label(self._deps_name) in stored
-        known = {*self.stored, *map(self._label, ["history", *self._ignored])}
+        label = functools.partial(_label, stored["salt"])
+        has_keys = self._is_map and label(self._deps_name) in stored
+        known = {*own, *map(label, ["history", *self._ignored])}
         parts = [
             part
-            for part, value in self._digests.items()
-            if stored.get(self._label(part), None if has_keys and "." in part else value) != value
+            for part in self._digests
+            if (label(part) in stored or (has_keys and "." in part))
+            and stored.get(label(part)) != own[label(part)]
         ]
         if not parts and has_keys and self._deps_name in self._digests and stored.keys() - known:
             parts = [self._deps_name]
@@ -116,9 +120,14 @@ class RunInputs:
                 + self._option.format(", ".join(f'"{part}"' for part in parts)),
             )
 
-    @staticmethod
-    def _label(part: str) -> str:
-        return digest(part)[:8]
+    def _salted(self, salt: str) -> dict[str, str]:
+        parts = self._digests.items()
+        return {"salt": salt} | {_label(salt, part): digest((salt, part, value)) for part, value in parts}
+
+
+def _label(salt: str, part: str) -> str:
+    """The names of the parts are digests too, because the keys of a map are data."""
+    return digest((salt, part))[:8]
 
 
 def block(problem: str, hint: str) -> NoReturn:
@@ -197,14 +206,20 @@ def _fields(value: Any, *, is_history: bool) -> dict[str, Any] | None:
     kind: Any = type(value)
     if issubclass(kind, (*SCALARS, *SEQUENCES)):
         return dict(zip(kind._fields, value, strict=True)) if hasattr(kind, "_fields") else None
-    if (found := attributes(value, opens_sdk=is_history)) is None:
+    if is_secret(value) or (found := attributes(value, opens_sdk=is_history)) is None:
         return None
     hidden = {
         name
         for name, field in _declared(kind).items()
-        if getattr(field, "exclude", None) or not (is_history or field.repr)
+        if _is_excluded(field) or not (is_history or field.repr)
     }
     return {name: it for name, it in found.items() if name not in hidden and _is_shown(kind, name, it)}
+
+
+def _is_excluded(field: Any) -> bool:
+    """A dataclass of the standard library has pydantic's `Field` in its annotation."""
+    infos = (field, *getattr(getattr(field, "type", None), "__metadata__", ()))
+    return any(getattr(info, "exclude", None) for info in infos)
 
 
 def _is_shown(kind: type, name: str, value: object) -> bool:
@@ -215,7 +230,8 @@ def _is_shown(kind: type, name: str, value: object) -> bool:
 
 
 def _declared(kind: type) -> Mapping[str, Any]:
-    return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "__dataclass_fields__", {})
+    fields = getattr(kind, "__pydantic_fields__", None) or getattr(kind, "__dataclass_fields__", None)
+    return fields or {it.name: it for it in getattr(kind, "__attrs_attrs__", ())}
 
 
 def _identity(value: Any) -> object:

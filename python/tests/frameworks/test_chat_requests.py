@@ -8,6 +8,7 @@ from starlette.exceptions import HTTPException
 
 from snakepit import Session, durable, testing
 from snakepit.integrations.ai_sdk import chat_app
+from snakepit.integrations.pydantic_ai import ui_messages
 from tests.frameworks.test_pydantic_ai import question
 
 MIB = 1 << 20
@@ -70,6 +71,26 @@ def test_the_history_does_not_count_towards_a_message():
 
     assert "data-count" in asyncio.run(send(large, small)).text
     assert "32 MiB" in asyncio.run(send(small, large)).text
+
+
+def test_the_chat_of_an_erased_subject_is_gone():
+    def chat(request: dict) -> None:
+        pass
+
+    async def send():
+        async def conversation(request, chat):
+            if request.method == "POST":
+                await client.create_session(f"sealed:{chat}", subject="ann")
+            return client.session(f"sealed:{chat}")
+
+        transport = httpx.ASGITransport(chat_app("chat", conversation, ui_messages))
+        async with testing.connect_async([chat]) as client, httpx.AsyncClient(transport=transport) as http:
+            await client.create_session("sealed:c", subject="ann")
+            await client.erase_subject("ann")
+            body = {"id": "c", "messages": [{"id": "1", "role": "user", "parts": []}]}
+            return [await http.get("http://localhost/c"), await http.post("http://localhost/", json=body)]
+
+    assert [response.status_code for response in asyncio.run(send())] == [410, 410]
 
 
 def test_deep_nesting_is_a_bad_request():

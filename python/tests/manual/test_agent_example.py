@@ -375,6 +375,14 @@ def test_trying_again_after_a_lost_connection_repeats_no_tool(tab: Tab, world: W
     assert (len(tab.settled()), world.passed["find_order"]) == (5, 1)
 
 
+def test_the_page_loads_again_after_an_outage_but_not_after_an_erasure(tab: Tab) -> None:
+    statuses = [410, 502]
+    tab.page.route(tab.api + tab.id, lambda route: route.fulfill(status=statuses.pop(), body="Erased."))
+    tab.page.reload()
+    expect(tab.page.get_by_role("alert")).to_have_text("Erased.", timeout=WAIT_S * 1000)
+    assert not statuses
+
+
 def test_the_oldest_ai_sdk_follows_a_retry_and_a_reload(tab: Tab, world: World, tmp_path: Path) -> None:
     assert f"version {OLDEST['ai']} or later" in (ROOT / GUIDE).read_text()
     project = shutil.copytree(FOLDER, tmp_path / "oldest")

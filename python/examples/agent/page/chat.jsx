@@ -10,7 +10,7 @@ export async function load() {
   const response = await fetch(url);
   // A chat gets its session with the first message.
   if (response.status === 404) return [];
-  if (!response.ok) throw new Error(await response.text());
+  if (!response.ok) throw Object.assign(new Error(await response.text()), { status: response.status });
   return response.json();
 }
 

@@ -58,7 +58,7 @@ def chat_app(
 
     The routes are `POST /`, `GET /ID`, `GET /ID/stream` and `POST /ID/stop`. While a turn is open, the last
     message of `GET /ID` has `metadata.open`, and the page should resume. The browser never gets the text of
-    an exception.
+    an exception. The chat of an erased subject gets the status 410.
     """
     chat = _Chat(tool, conversation, history)
     routes = [
@@ -287,6 +287,8 @@ async def _events(chunks: AsyncGenerator[Chunk, None]) -> AsyncIterator[str]:
 
 
 def _refuse(_request: Request, error: Exception) -> Response:
+    if isinstance(error, errors.Refused) and " were erased" in error.message:
+        return PlainTextResponse("This account was erased.", 410)
     status = next((code for kind, code in _STATUSES.items() if isinstance(error, kind)), 503)
     # A chat without messages need not have a session.
     level = logging.INFO if isinstance(error, errors.SessionNotFoundError) else logging.WARNING

@@ -38,6 +38,8 @@ class BaseAdapter:
     # The option that the error for a missing end marker names, and the framework's word for deps.
     accept_option = ""
     deps_name = "deps"
+    # The APIs with which a plain call raises if a text reaches its token limit.
+    raises_at_limit = ()
 
     def __init__(self, setup):
         self.setup = setup

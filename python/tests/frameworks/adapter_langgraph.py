@@ -18,7 +18,7 @@ from tests.frameworks.provider import APIS, KEY
 
 
 def chat_model(api, url, name="lead", **options):
-    options |= {"model": name, "api_key": KEY, "max_retries": 0}
+    options = {"model": name, "api_key": KEY, "max_retries": 0} | options
     if api == "anthropic":
         return ChatAnthropic(base_url=url, **options)
     return ChatOpenAI(
@@ -53,12 +53,14 @@ def with_approval(tool):
 class Adapter(BaseAdapter):
     apis = APIS
     exempt = {  # noqa: RUF012
-        "law_1": "LangGraph replays no answers, but resumes a thread. See test_langgraph_laws.py",
+        "law_1 history": "a turn is given no history, but continues its thread",
+        "law_1 workflow": "the turn is a child job, so other arguments block. See test_langgraph_laws.py",
         "stop workflow": "in memory, a workflow can't run beside its child. See test_langgraph_laws.py",
         "no_delta": "langchain-openai drops a chunk without a delta, along with its finish reason",
         "mcp": "a graph's tools are fixed, in a plain call too",
     }
     accept_option = "require_finish_signal=False"
+    deps_name = "turn"
 
     def __init__(self, setup):
         super().__init__(setup)
@@ -86,10 +88,10 @@ class Adapter(BaseAdapter):
     def turn(self, session, text, interrupt_id=None):
         return astream_turn(self.graph, config_of(session), text, interrupt_id=interrupt_id)
 
-    async def run(self, session: AsyncSession, text, **_):
-        config = config_of(session)
+    async def run(self, session: AsyncSession, text, *, customer="", ignore=()):
+        config = {"configurable": {"thread_id": session.id, "customer": customer}}
         if workflow_body.get() is None:
-            graph_input = await aturn_input(self.graph, config, text)
+            graph_input = await aturn_input(self.graph, config, text, ignore=ignore)
             state = await self.graph.ainvoke(graph_input, config, durability="sync")
             answer = state["messages"][-1].text
         else:

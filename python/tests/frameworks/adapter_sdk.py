@@ -29,6 +29,7 @@ class Adapter(BaseAdapter):
     apis = tuple(MODELS)
     accept_option = "require_stream_end"
     deps_name = "context"
+    raises_at_limit = ("responses",)
 
     def __init__(self, setup):
         super().__init__(setup)

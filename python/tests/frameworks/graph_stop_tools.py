@@ -12,9 +12,7 @@ from tests.frameworks import agent_tools, common  # noqa: F401
 
 def ask(state, config):
     url = config["configurable"]["url"]
-    first, second = (
-        ChatOpenAI(model=it, base_url=url, api_key="k", max_retries=0) for it in ("lead", "spare")
-    )
+    first, second = (ChatOpenAI(model=it, base_url=url, api_key="k") for it in ("lead", "spare"))
     return {"messages": [first.with_fallbacks([second]).invoke(state["messages"])]}
 
 

@@ -48,6 +48,10 @@ class Finish:
     delta: dict | None = field(default_factory=dict)
 
 
+class Limit:
+    """A response that the provider ends at the token limit."""
+
+
 @dataclass
 class Hang:
     """After three words, or before a response that isn't streamed: call `then`, and wait for a hang-up."""
@@ -117,6 +121,7 @@ class _Handler(BaseHTTPRequestHandler):
         faults = self.server.faults.get(request.name)
         fault = faults.pop(0) if faults else None
         response = api(body["model"], next(self.server.numbers), answer)
+        response.is_at_limit = isinstance(fault, Limit)
         with contextlib.suppress(ConnectionError):
             if isinstance(fault, Refuse):
                 self.begin(fault.status, "application/json", fault.headers)
@@ -141,7 +146,7 @@ class _Handler(BaseHTTPRequestHandler):
             self.hang(fault)
         elif isinstance(fault, Finish):
             self.send_events([response.chunk(fault.delta, fault.reason), "[DONE]"])
-        elif fault is None:
+        elif fault is None or response.is_at_limit:
             self.send_events(response.closing())
 
     def hang(self, fault):
@@ -175,6 +180,8 @@ def _position(history):
 
 
 class _Response:
+    is_at_limit = False
+
     def __init__(self, model, number, answer):
         self.model, self.number = model, number
         self.text = answer if isinstance(answer, str) else ""
@@ -217,9 +224,12 @@ class _Chat(_Response):
         ]
         return {"tool_calls": calls} if calls else {}
 
+    def reason(self):
+        return "length" if self.is_at_limit else "tool_calls" if self.calls else "stop"
+
     def whole(self):
         message = {"role": "assistant", "content": self.text or None} | self.tool_calls()
-        choice = {"index": 0, "message": message, "finish_reason": "tool_calls" if self.calls else "stop"}
+        choice = {"index": 0, "message": message, "finish_reason": self.reason()}
         return self.wrap("chat.completion", [choice], has_usage=True)
 
     def opening(self):
@@ -231,7 +241,7 @@ class _Chat(_Response):
     def closing(self):
         if self.calls:
             yield self.chunk(self.tool_calls())
-        yield self.chunk({}, "tool_calls" if self.calls else "stop")
+        yield self.chunk({}, self.reason())
         yield self.wrap("chat.completion.chunk", [], has_usage=True)
         yield "[DONE]"
 
@@ -276,7 +286,9 @@ class _Responses(_Response):
         }
         head = {"id": f"resp_{self.number}", "object": "response", "created_at": 1, "model": self.model}
         settings = {"parallel_tool_calls": True, "tool_choice": "auto", "tools": []}
-        return head | settings | {"status": "completed", "output": self.output, "usage": usage}
+        limit = {"status": "incomplete", "incomplete_details": {"reason": "max_output_tokens"}}
+        end = limit if self.is_at_limit else {"status": "completed"}
+        return head | settings | end | {"output": self.output, "usage": usage}
 
     def opening(self):
         yield self.event(
@@ -303,7 +315,7 @@ class _Responses(_Response):
                     "function_call_arguments.done", **place, name=item["name"], arguments=arguments
                 )
             yield self.event("output_item.done", output_index=index, item=item)
-        yield self.event("completed", response=self.whole())
+        yield self.event(self.whole()["status"], response=self.whole())
 
 
 class _Messages(_Response):
@@ -332,7 +344,7 @@ class _Messages(_Response):
             "role": "assistant",
             "model": self.model,
             "content": calls or [{"type": "text", "text": self.text}],
-            "stop_reason": "tool_use" if calls else "end_turn",
+            "stop_reason": "max_tokens" if self.is_at_limit else "tool_use" if calls else "end_turn",
             "stop_sequence": None,
             "usage": {"input_tokens": INPUT_TOKENS, "output_tokens": OUTPUT_TOKENS},
         }

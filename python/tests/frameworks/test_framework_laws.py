@@ -12,18 +12,27 @@ from typing import Any
 
 import pytest
 
-from snakepit import AsyncSession, AsyncTransaction, RetryLater, durable, errors, testing, workflow
+from snakepit import (
+    AsyncSession,
+    AsyncTransaction,
+    RetryLater,
+    durable,
+    errors,
+    testing,
+    until_stopped,
+    workflow,
+)
 from tests.frameworks.adapter import DEADLINE_S, Setup
 from tests.frameworks.common import text_of
 from tests.frameworks.provider import (
     ANSWER,
-    APIS,
     INPUT_TOKENS,
     KEY,
     OUTPUT_TOKENS,
     Cut,
     Finish,
     Hang,
+    Limit,
     Provider,
     Refuse,
 )
@@ -38,7 +47,19 @@ TOO_LARGE = "Request too large for gpt-4o on tokens per min (TPM): Limit 30000, 
 every_mode = pytest.mark.parametrize("mode", ["turn", "workflow", "job"])
 streamed_modes = pytest.mark.parametrize("mode", ["turn", "workflow"])
 recorded_modes = pytest.mark.parametrize("mode", ["workflow", "job"])
-every_api = pytest.mark.parametrize("api", APIS)
+
+
+def adapter_of(framework):
+    return importlib.import_module(f"tests.frameworks.adapter_{framework}").Adapter
+
+
+def pytest_generate_tests(metafunc):
+    """Run each test with every framework, and one that takes `api` with each of that framework's clients."""
+    if "api" in metafunc.fixturenames:
+        cases = [(name, api) for name in FRAMEWORKS for api in adapter_of(name).apis]
+        metafunc.parametrize(("stage", "api"), cases, indirect=["stage"])
+    else:
+        metafunc.parametrize("stage", FRAMEWORKS, indirect=True)
 
 
 def pay(*recipients):
@@ -60,8 +81,6 @@ class Stage:
         self.pay = pay
 
     def build(self, *rounds, api=None, more_tools=(), **options):
-        if api is not None and api not in self.kind.apis:
-            pytest.skip("not for this framework: it has no client for this API")
         self.provider.scripts["lead"] = rounds
         setup = Setup(api or self.kind.apis[0], self.provider.url, **{"tools": [self.pay]} | options)
         adapter = self.adapter = self.kind(setup)
@@ -106,9 +125,9 @@ class Stage:
         return " ".join(it.reason for it in self.session.jobs())
 
 
-@pytest.fixture(params=FRAMEWORKS)
+@pytest.fixture
 def stage(request):
-    kind = importlib.import_module(f"tests.frameworks.adapter_{request.param}").Adapter
+    kind = adapter_of(request.param)
     for part, reason in kind.exempt.items():
         if all(word in request.node.name for word in part.split()):
             pytest.skip(f"not for this framework: {reason}")
@@ -156,7 +175,6 @@ def test_law_1_another_request_blocks_the_job_until_its_part_is_ignored(stage, m
 # --- 2. Only a whole answer is saved as whole ---
 
 
-@every_api
 @streamed_modes
 def test_law_2_a_cut_stream_is_retried_and_each_word_is_shown_once(stage, mode, api):
     stage.build(pay("ann"), api=api)
@@ -197,10 +215,63 @@ def test_law_2_an_end_marker_needs_no_delta(stage):
     assert (stage.answer(stage.start("turn", advance_s=10)), stage.provider.names) == (ANSWER, ["lead 0"])
 
 
+@every_mode
+def test_law_2_an_answer_at_its_token_limit_ends_as_in_a_plain_call(stage, mode, api):
+    stage.build(api=api)
+    stage.provider.fail("lead 0", *[Limit()] * 99)
+    job = stage.start(mode, advance_s=60)
+    if api in stage.adapter.raises_at_limit:
+        with pytest.raises(errors.ToolError, match="max_output_tokens"):
+            job.result()
+    else:
+        assert stage.answer(job) == ANSWER
+    assert stage.provider.names == ["lead 0"]
+
+
+@every_mode
+def test_law_2_a_limit_that_leaves_no_answer_is_not_retried(stage, mode):
+    stage.build(lambda _: [], api="chat")
+    stage.provider.fail("lead 0", *[Limit()] * 99)
+    status = stage.start(mode, advance_s=60).status()
+    assert (status.has_ended, stage.provider.names) == (True, ["lead 0"])
+    assert mode == "workflow" or status.attempt == 1
+
+
+@pytest.mark.parametrize("part", ["question", "result"])
+def test_law_2_what_a_provider_has_refused_does_not_fail_later_turns(stage, part):
+    document = text_of(1, 30_000)
+
+    async def read() -> str:
+        """Read the document."""
+        return document
+
+    stage.build(*[[("read", {})]] * (part == "result"), tools=[read])
+    stage.provider.fail(f"lead {int(part == 'result')}", Refuse(400, message="The context is full"))
+    with pytest.raises(errors.ToolError, match="context is full"):
+        stage.start("turn", document if part == "question" else "Read it").result()
+    stage.provider.scripts.clear()
+    for text in (document[::-1], "Thanks"):
+        stage.start("turn", text).result()
+        sent = stage.provider.requests[-1].text
+        assert (document[:100] in sent, document[:10_100] in sent) == (part == "result", False)
+        assert sent.count(document[::-1]) == 1
+
+
+def test_law_2_a_stopped_question_stays(stage):
+    stage.build(lambda _: [])
+    stage.provider.fail("lead 0", Hang(lambda: job.stop()))  # noqa: PLW0108
+    stage.client.pause_jobs()
+    job = stage.session.submit("turn", text="My name is Ann")
+    stage.client.resume_jobs()
+    stage.client.run_jobs()
+    stage.provider.scripts.clear()
+    stage.start("turn").result()
+    assert "My name is Ann" in stage.provider.requests[-1].text
+
+
 # --- 3. A provider's error gets the right wait ---
 
 
-@every_api
 @every_mode
 def test_law_3_retry_after_is_honoured_without_using_retries(stage, mode, api):
     stage.build(pay("ann"), api=api)
@@ -271,7 +342,6 @@ def test_law_4_a_sub_agent_pays_once(stage, mode, refusal):
 # --- 5. An agent can do in a workflow what it does in a plain call ---
 
 
-@every_api
 @recorded_modes
 def test_law_5_usage_is_counted_once(stage, mode, api):
     stage.build(pay("ann"), api=api)
@@ -305,10 +375,13 @@ def test_law_5_an_mcp_server_may_change_its_tools(stage, mode):
     assert "refunded" in third.results[-1]
 
 
-@every_api
-@streamed_modes
+@pytest.mark.parametrize("mode", ["turn", "workflow", "stoppable_job"])
 def test_law_5_a_stop_ends_the_request(stage, mode, api):
-    stage.build(pay("ann"), api=api)
+    @durable(name="stoppable_job")
+    async def stoppable_job(session: AsyncSession, text: str) -> None:
+        await until_stopped(stage.adapter.run(session, text))
+
+    stage.build(pay("ann"), api=api, more_tools=[stoppable_job])
     stage.provider.fail("lead 1", Hang(lambda: job.stop()))  # noqa: PLW0108
     stage.client.pause_jobs()
     job = stage.session.submit(mode, text="Go")

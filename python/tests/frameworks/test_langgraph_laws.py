@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 from langchain.agents import create_agent
 from langchain_core.prompts import ChatPromptTemplate
+from langchain_core.tools import tool as as_tool
+from langgraph.func import task
 from langgraph.types import RetryPolicy, interrupt
 
 from snakepit import (
@@ -21,6 +23,7 @@ from snakepit import (
     durable,
     errors,
     testing,
+    until_stopped,
     workflow,
 )
 from snakepit.integrations.langgraph import (
@@ -32,7 +35,7 @@ from snakepit.integrations.langgraph import (
 )
 from tests.frameworks import graph_stop_tools
 from tests.frameworks.adapter_langgraph import chat_model, config_of, react
-from tests.frameworks.provider import ANSWER, Cut, Hang, Provider, Refuse
+from tests.frameworks.provider import ANSWER, APIS, Cut, Hang, Limit, Provider, Refuse
 from tests.jobs.nodes import running
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import FOREVER_MS, WAIT_S
@@ -62,7 +65,8 @@ def serving(graph, *more, **options):
     def invoke(session: Session, content: Any, interrupt_id: str | None = None) -> str:
         config = config_of(session)
         graph_input = turn_input(graph, config, content, interrupt_id=interrupt_id)
-        return graph.invoke(graph_input, config, durability="sync")["messages"][-1].text
+        state = until_stopped(lambda: graph.invoke(graph_input, config, durability="sync"))
+        return state["messages"][-1].text if state else "stopped"
 
     @durable(name="pending")
     def pending(session: Session) -> dict:
@@ -166,7 +170,41 @@ def test_a_chat_may_change_its_prompt_in_a_retry_but_not_run_a_second_turn(provi
         assert session.submit("reply").result() == ANSWER
 
 
+def test_a_workflow_that_replays_a_turn_for_another_customer_is_blocked(provider):
+    graph, customers = sync_react(chat_model("chat", provider.url), []), ["ann"]
+
+    @workflow(name="reply")
+    async def reply(session: AsyncSession) -> None:
+        await run_turn(session, "turn", f"Write to {customers[-1]}", by="*", timeout_s=60)
+        await session.wait_for("go", timeout_s=60, default=None)
+
+    with serving(graph, reply) as (client, session):
+        session.submit("reply")
+        client.run_jobs()
+        customers.append("bob")
+        with pytest.raises(errors.Refused, match="blocked"):
+            client.run_jobs(advance_s=61)
+    assert provider.names == ["lead 0"]
+
+
 # --- 2. Only a whole answer is saved as whole ---
+
+
+@sync_and_async
+@pytest.mark.parametrize("api", ["chat", "anthropic"])
+def test_structured_output_at_its_token_limit_is_not_retried(provider, tool, api):
+    @dataclass
+    class Dose:
+        tablets: int
+
+    provider.scripts["lead"] = ['{"tablets": ']
+    provider.fail("lead 0", *[Limit()] * 9)
+    model = chat_model(api, provider.url, profile={"structured_output": True})
+    graph = create_agent(model, response_format=Dose, checkpointer=SnakepitSaver())
+    with serving(graph, retries=2) as (client, session):
+        job = session.submit(tool, content="Go")
+        client.run_jobs(advance_s=60)
+        assert (job.status().state, provider.names) == ("failed", ["lead 0"])
 
 
 @pytest.mark.parametrize("remedy", ["fallback", "retry policy", "node fails"])
@@ -237,6 +275,68 @@ def test_a_long_wait_suspends_the_job(provider, options, requests):
         assert job.result() == ANSWER
 
 
+@sync_and_async
+@pytest.mark.parametrize("case", ["plain", "task", "wrapped", "fallback"])
+def test_a_wait_never_repeats_a_tool_that_a_node_has_called(provider, tool, case):
+    paid, model = [], chat_model("chat", provider.url)
+
+    @as_tool
+    def pay(to: str) -> None:
+        """Pay somebody."""
+        paid.append(to)
+
+    def pay_ann():
+        pay.invoke({"to": "ann"})
+
+    def ask(state):
+        _ = task(pay_ann)().result() if case == "task" else pay_ann()
+        models = {"wrapped": SnakepitModel(model), "fallback": model.with_fallbacks([model])}
+        return {"messages": [models.get(case, model).invoke(state["messages"])]}
+
+    provider.fail("lead 0", BUSY)
+    with serving(react(ask, []).compile(SnakepitSaver()), retries=2) as (client, session):
+        job = session.submit(tool, content="Go")
+        client.run_jobs(advance_s=7200)
+        if case == "plain":
+            with pytest.raises(errors.ToolError, match="would repeat the finished tool pay"):
+                job.result()
+        else:
+            assert job.result() == ANSWER
+    assert paid == ["ann"]
+
+
+@sync_and_async
+def test_a_plain_model_in_create_agent_waits_without_repeating_a_tool(provider, tool):
+    paid = []
+
+    def pay(to: str) -> None:
+        """Pay somebody."""
+        paid.append(to)
+
+    provider.scripts["lead"] = [[("pay", {"to": "ann"})], [("pay", {"to": it}) for it in ("bob", "cy")]]
+    provider.fail("lead 1", BUSY)
+    provider.fail("lead 2", BUSY)
+    graph = create_agent(chat_model("chat", provider.url), [pay], checkpointer=SnakepitSaver())
+    with serving(graph) as (client, session):
+        job = session.submit(tool, content="Go")
+        client.run_jobs(advance_s=60)
+        assert (job.result(), sorted(paid)) == (ANSWER, ["ann", "bob", "cy"])
+
+
+def test_a_graph_without_a_checkpointer_does_not_wait_after_a_tool(provider):
+    def pay() -> None:
+        """Pay somebody."""
+
+    @durable(name="unsaved")
+    def unsaved() -> None:
+        create_agent(chat_model("chat", provider.url), [pay]).invoke({"messages": ["Go"]})
+
+    provider.scripts["lead"] = [[("pay", {})]]
+    provider.fail("lead 1", BUSY)
+    with testing.connect([unsaved]) as client, pytest.raises(errors.ToolError, match="finished tool pay"):
+        client.submit("unsaved").result()
+
+
 def test_a_fallback_takes_over_without_a_wait(provider):
     first, second = (chat_model("chat", provider.url, name) for name in ("lead", "spare"))
     provider.fail("lead 0", BUSY)
@@ -303,6 +403,29 @@ def test_a_stop_ends_the_request_of_a_sync_node(nodes, provider, tool):
             job.stop()
     assert provider.hung_up.wait(WAIT_S)
     assert (shown, job.status().state, provider.names) == ("Take two tablets, ", "succeeded", ["lead 0"])
+
+
+@pytest.mark.parametrize("api", APIS)
+def test_a_stop_ends_a_request_that_is_not_streamed(provider, api):
+    model, has_ended = chat_model(api, provider.url, max_retries=2), threading.Event()
+
+    def ask(state):
+        try:
+            return {"messages": [model.with_fallbacks([model]).invoke(state["messages"])]}
+        finally:
+            has_ended.set()
+
+    provider.fail("lead 0", Hang(lambda: job.stop()))  # noqa: PLW0108
+    with serving(react(ask, []).compile(SnakepitSaver())) as (client, session):
+        client.pause_jobs()
+        job = session.submit("invoke", content="Go")
+        client.resume_jobs()
+        assert job.result() == "stopped"
+        assert provider.hung_up.wait(WAIT_S)
+        assert has_ended.wait(WAIT_S)
+        assert provider.names == ["lead 0"]
+        session.submit("invoke", content="Again").result()
+    assert '"Go"' in provider.requests[-1].text
 
 
 @needs_nodes

@@ -30,7 +30,7 @@ from snakepit.integrations._job_turn import INTERRUPTED
 from snakepit.integrations.openai_agents import SnakepitRunner, SnakepitSession, run_turn, stream_turn
 from tests.frameworks import sdk_tools
 from tests.frameworks.adapter_sdk import agent_of
-from tests.frameworks.provider import ANSWER, KEY, Cut, Hang, Provider, Refuse
+from tests.frameworks.provider import ANSWER, KEY, Cut, Hang, Limit, Provider, Refuse
 from tests.jobs.nodes import running
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
@@ -483,3 +483,11 @@ def test_a_real_chat_keeps_its_order_while_it_waits(shop, nodes, tool):
     job.stop()
     wait_until(lambda: job.status().has_ended)
     assert not any(b"You asked" in event.data for event in nodes.client.log())
+
+
+def test_structured_output_at_its_token_limit_is_not_retried(shop):
+    shop.provider.fail("lead 0", Limit(), Limit())
+    ask = shop.chat(shop.agent("lead", '{"to": "a', api="chat", output_type=Receipt))
+    with pytest.raises(errors.ToolError, match="ModelBehaviorError"):
+        ask("Go")
+    assert shop.provider.names == ["lead 0"]

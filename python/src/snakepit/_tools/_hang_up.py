@@ -12,6 +12,7 @@ import inspect
 import socket
 import sys
 import threading
+import traceback
 from collections.abc import Callable
 from contextvars import ContextVar
 from types import GeneratorType
@@ -32,34 +33,32 @@ class Abandoned(BaseException):
     """Unwinds code in a `stop_scope` after the stop. It is no `Exception`, so that nothing retries it."""
 
 
-def hang_up(reader: threading.Thread) -> None:
-    """End the stream that a thread is reading now."""
-    frame = sys._current_frames().get(reader.ident or 0)
+def hang_up(reader: threading.Thread, module: str = "") -> None:
+    """End the stream that a thread is reading now, and any other request that it makes inside `module`."""
+    top = sys._current_frames().get(reader.ident or 0)
     # A new thread can have the id of one that has exited.
-    while frame is not None and reader.is_alive():
+    frames = [it for it, _ in traceback.walk_stack(top)] if top and reader.is_alive() else []
+    is_inside = any(it.f_globals.get("__name__") == module for it in frames)
+    for frame in frames:
         if frame.f_code.co_qualname == "Response.iter_raw":
-            _shut_down(frame.f_locals.get("self"))
-        frame = frame.f_back
+            _end_stream(frame.f_locals.get("self"))
+        elif is_inside and frame.f_code.co_qualname.startswith("HTTP11Connection._"):
+            _end_request(frame.f_locals.get("self"), frame.f_locals.get("request"))
 
 
-def watch(reader: threading.Thread) -> None:
-    """Keep hanging up until a thread exits. It may still be waiting for the headers of its stream."""
-    while reader.is_alive():
-        hang_up(reader)
+def watch(reader: threading.Thread, module: str = "", has_ended: Callable[[], bool] = lambda: False) -> None:
+    """Keep hanging up until a thread exits. It may still be connecting, and no callback reports that."""
+    while reader.is_alive() and not has_ended():
+        hang_up(reader, module)
         reader.join(_POLL_S)
 
 
-def hang_up_on_stop(request: StopRequest) -> Callable[[], None]:
-    """End the streams that this thread reads after a stop, until you call the returned function."""
+def hang_up_on_stop(request: StopRequest, module: str) -> Callable[[], None]:
+    """After a stop, end this thread's requests as `hang_up` does, until you call the returned function."""
     reader, has_ended = threading.current_thread(), threading.Event()
 
-    def keep_hanging_up() -> None:
-        while not has_ended.is_set() and reader.is_alive():
-            hang_up(reader)
-            has_ended.wait(_POLL_S)
-
     def listener() -> None:
-        _threads.start("closer", keep_hanging_up)
+        _threads.start("closer", watch, reader, module, has_ended.is_set)
 
     def end() -> None:
         has_ended.set()
@@ -94,11 +93,26 @@ def _is_stream(response: Any) -> bool:
     return bool(response.headers.get("content-type", "").startswith(_STREAM_TYPES))
 
 
-def _shut_down(response: Any) -> None:
+def _end_stream(response: Any) -> None:
     # Not every transport has a socket.
     with contextlib.suppress(Exception):
         # Other requests use the connection of a closed response, and share that of HTTP/2.
         if _is_stream(response) and response.http_version.startswith("HTTP/1") and not response.is_closed:
-            connection = response.extensions["network_stream"].get_extra_info("socket")
-            # The method of a TLS socket would drop the state that the reader is using.
-            socket.socket.shutdown(connection, socket.SHUT_RDWR)
+            _shut_down(response.extensions["network_stream"])
+
+
+def _end_request(connection: Any, request: Any) -> None:
+    """A provider's client would send the request again after a connection error, so replace that error."""
+
+    def trace(event: str, _: object) -> None:
+        if event == "http11.response_closed.complete" and isinstance(sys.exception(), Exception):
+            raise Abandoned
+
+    with contextlib.suppress(Exception):
+        request.extensions["trace"] = trace
+        _shut_down(connection._network_stream)
+
+
+def _shut_down(stream: Any) -> None:
+    # The method of a TLS socket would drop the state that the reader is using.
+    socket.socket.shutdown(stream.get_extra_info("socket"), socket.SHUT_RDWR)

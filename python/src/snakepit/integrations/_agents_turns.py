@@ -13,14 +13,22 @@ from typing import Any, Final
 from agents import Agent, ItemHelpers, RunHooks, Runner
 from agents.run import DEFAULT_MAX_TURNS
 
-from snakepit._tools._durable import mark_final
+from snakepit._tools._durable import RetryLater, mark_final
 from snakepit._tools._until_stopped import until_stopped
-from snakepit.errors import Invalid
+from snakepit.errors import Invalid, SnakepitError
 from snakepit.integrations._approvals import pause
-from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
+from snakepit.integrations._job_turn import (
+    FAILED_QUESTION,
+    INTERRUPTED,
+    abridge,
+    is_stopped,
+    remainder,
+    turn_key,
+)
 from snakepit.integrations._openai_agents import watcher
 from snakepit.integrations._openai_agents.runner import describe, judging_errors
 from snakepit.integrations._openai_agents.runs import Run, Settings
+from snakepit.integrations._run_inputs import digest
 from snakepit.worker._jobs._steps import step
 
 _REJECTED: Final = "Tool execution was not approved."
@@ -65,10 +73,16 @@ async def stream_turn(
         run.approved_id = await turn.decide(int(interrupt_id.rpartition("/")[2]), is_approved=content is True)
     run.resumed_calls = await turn.resume_calls(waiting)
     deltas: Any = until_stopped(turn.run(run, agent, question, options))
-    async with aclosing(deltas):
-        async for delta in deltas:
-            shown += delta
-            yield delta
+    try:
+        async with aclosing(deltas):
+            async for delta in deltas:
+                shown += delta
+                yield delta
+    except Exception as error:
+        if len(turn.items) == 1 and not isinstance(error, RetryLater):
+            with suppress(SnakepitError):
+                await session._connection.run(session._note_failure(_question_digest(turn.items[0])))
+        raise
     if is_stopped():
         await turn.add_items(turn.round if turn.items else [question])
         await turn.answer_calls(_open_calls(turn.items).values(), INTERRUPTED)
@@ -133,6 +147,22 @@ class _Turn:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._session, name)
+
+    async def get_items(self, limit: int | None = None) -> list[Any]:
+        """The history for the model, without what may have failed an earlier turn."""
+        items: list[Any] = await self._session.get_items(limit)
+        is_unanswered, failed = not self.items, None
+        for item in reversed(items):
+            is_user, is_result = item.get("role") == "user", item.get("type") == "function_call_output"
+            if is_unanswered and is_result:
+                item["output"] = abridge(item["output"]) or item["output"]
+            elif is_unanswered and is_user:
+                if failed is None:
+                    failed = await self._session._connection.run(self._session._failed_questions())
+                if _question_digest(item) in failed:
+                    item["content"] = FAILED_QUESTION
+            is_unanswered = is_user or (is_unanswered and is_result)
+        return items
 
     async def add_items(self, items: list[Any]) -> None:
         """Save the items that the current round hasn't saved yet."""
@@ -256,6 +286,10 @@ class _Turn:
         vars(hooks).update({name: getattr(given, name) for name in dir(hooks) if name.startswith("on_")})
         hooks.on_llm_start, hooks.on_llm_end, hooks.on_tool_end = on_llm_start, on_llm_end, on_tool_end
         return hooks
+
+
+def _question_digest(item: Any) -> str:
+    return digest(json.dumps(item.get("content"), sort_keys=True, default=str))
 
 
 def _key(item: Any) -> tuple[Any, Any]:

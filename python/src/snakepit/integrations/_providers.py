@@ -25,6 +25,13 @@ _ERRORS: Final = {
     ("langchain_core", "ModelError"),
     ("snakepit", "StreamFailure"),
 }
+# Only its message tells whether one of these errors is about an answer that has reached its token limit.
+_OUTPUT_ERRORS: Final = {
+    ("agents", "ModelBehaviorError"),
+    ("openai", "LengthFinishReasonError"),
+    ("pydantic_ai", "UnexpectedModelBehavior"),
+}
+_TOKEN_LIMIT: Final = re.compile(r"`response\.incomplete`|finish_reason='length'|(length|Model token) limit")
 # The statuses of errors that have none, or that arrive inside a stream. By class name, type or code.
 _STATUSES: Final = {
     "ModelRateLimitError": 429,
@@ -102,6 +109,8 @@ def classify(error: BaseException) -> Verdict | None:
     if isinstance(error, ProviderBusy):
         return Verdict("wait", _seconds(error.retry_after_s), error.status, error.message)
     classes = {(kind.__module__.partition(".")[0], kind.__name__) for kind in type(error).__mro__}
+    if not classes.isdisjoint(_OUTPUT_ERRORS) and _TOKEN_LIMIT.search(str(error)):
+        return Verdict("fail")
     if classes.isdisjoint(_ERRORS):
         return None
     details = _details(getattr(error, "body", None))

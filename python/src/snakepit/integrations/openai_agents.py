@@ -49,6 +49,8 @@ _ITEMS: Final = "items"
 _HAS_PARTS: Final = "has_parts"
 # For each turn of `stream_turn`: its key, and the position of its first entry in the items.
 _TURNS: Final = "turns"
+# Digests of the questions whose turns have failed before any response.
+_FAILED: Final = "failed_questions"
 
 
 class SnakepitSession:
@@ -134,6 +136,12 @@ class SnakepitSession:
         scope = yield from locate(self._scope)
         key, start = ((yield from read_list(scope, _TURNS, 0)) or [("", 0)])[-1]
         return key, (yield from _parts.read(scope, (yield from read_list(scope, _ITEMS, start))))
+
+    def _note_failure(self, question_digest: str) -> Steps[None]:
+        yield Commit((yield from locate_for_write(self._scope))).extend(_FAILED, [question_digest]).call()
+
+    def _failed_questions(self) -> Steps[list[Any]]:
+        return (yield from read_list((yield from locate(self._scope)), _FAILED, 0))
 
     def _last(self, count: int) -> Steps[list[Any]]:
         scope = yield from locate(self._scope)

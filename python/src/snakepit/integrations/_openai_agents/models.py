@@ -14,7 +14,7 @@ from agents.usage import deserialize_usage, serialize_usage
 from openai.types import responses
 
 from snakepit._running import workflow_step
-from snakepit.integrations._openai_agents.runs import Run, current_run, record
+from snakepit.integrations._openai_agents.runs import Run, Settings, current_run, record
 from snakepit.integrations._providers import (
     IncompleteStream,
     StreamFailure,
@@ -77,8 +77,9 @@ class _Request:
 
     def __init__(self, run: Run, model: Model, positional: tuple[Any, ...], named: dict[str, Any]) -> None:
         self._run = run
-        self._model: Model = _with_finish_reason(model, run.settings.require_stream_end)
+        self._model: Model = _with_finish_reason(model, run.settings)
         self._positional, self._named = positional, named
+        run.settings.is_at_token_limit = False
 
     async def send(self, on_event: Callable[[Any], None] | None) -> ModelResponse:
         """Get the whole response. With `on_event`, the model streams."""
@@ -172,6 +173,7 @@ class _Request:
                     match event.type:
                         case "response.completed" | "response.incomplete":
                             has_ended = True
+                            self._run.settings.is_at_token_limit |= event.type == "response.incomplete"
                         case "response.failed":
                             raise StreamFailure(event.response.error and event.response.error.to_dict())
                         case "error":
@@ -225,7 +227,7 @@ def _completion(response: ModelResponse) -> Any:
     return Model.with_turn_decision(event, **decision) if decision else event
 
 
-def _with_finish_reason(model: Any, requires_end: bool) -> Any:
+def _with_finish_reason(model: Any, settings: Settings) -> Any:
     """The SDK completes any stream of Chat Completions, unless it comes straight from OpenAI.
 
     Only the private method that fetches the stream sees the provider's own chunks. Its adapters for LiteLLM
@@ -238,8 +240,8 @@ def _with_finish_reason(model: Any, requires_end: bool) -> Any:
     async def fetch(*positional: Any, **named: Any) -> Any:
         fetched = await model._fetch_response(*positional, **named)
         if isinstance(fetched, tuple):
-            return fetched[0], _Chunks(fetched[1], requires_end)
-        _finish_reason(fetched)
+            return fetched[0], _Chunks(fetched[1], settings)
+        _finish_reason(fetched, settings)
         return fetched
 
     checked = copy.copy(model)
@@ -247,20 +249,21 @@ def _with_finish_reason(model: Any, requires_end: bool) -> Any:
     return checked
 
 
-def _finish_reason(completion: Any) -> str | None:
+def _finish_reason(completion: Any, settings: Settings) -> str | None:
     """The finish reason of a completion or a chunk. Raises StreamFailure if the provider has aborted it."""
     choices = getattr(completion, "choices", None)
     check_finish_reason(reason := choices[0].finish_reason if choices else None)
+    settings.is_at_token_limit |= reason == "length"
     return reason
 
 
 class _Chunks:
     """A stream of Chat Completions that fails if it has no finish reason."""
 
-    def __init__(self, stream: Any, requires_end: bool) -> None:
-        self._stream = stream
+    def __init__(self, stream: Any, settings: Settings) -> None:
+        self._stream, self._settings = stream, settings
         self._chunks = aiter(stream)
-        self._may_end = not requires_end
+        self._may_end = not settings.require_stream_end
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
@@ -271,5 +274,5 @@ class _Chunks:
     async def __anext__(self) -> Any:
         if (chunk := await anext(self._chunks, None)) is None:
             raise StopAsyncIteration if self._may_end else IncompleteStream(_ACCEPT)
-        self._may_end |= bool(_finish_reason(chunk))
+        self._may_end |= bool(_finish_reason(chunk, self._settings))
         return chunk

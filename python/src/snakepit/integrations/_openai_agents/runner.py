@@ -118,7 +118,9 @@ def judging_errors(settings: Settings) -> Iterator[None]:
     except _REFUSALS as refusal:
         mark_final(refusal)
         raise
-    except Exception:
+    except Exception as error:
+        if isinstance(error, exceptions.ModelBehaviorError) and settings.is_at_token_limit:
+            mark_final(error)
         if settings.failure is None:
             raise
         raise settings.failure from settings.failure.__cause__

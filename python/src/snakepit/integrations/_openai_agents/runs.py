@@ -29,6 +29,8 @@ class Settings:
     copies: dict[tuple[int, bool], tuple[Any, Any]] = field(default_factory=dict)
     # The provider's error that is ending the run. The SDK wraps whatever a tool raises.
     failure: Exception | None = None
+    # Whether the provider has ended the latest response at its token limit.
+    is_at_token_limit: bool = False
 
 
 @dataclass(kw_only=True)

@@ -21,6 +21,7 @@ from snakepit._proto.cluster_v1_pb2 import ListPoolsRequest, ListPoolsResponse, 
 from snakepit._proto.worker_v1_pb2_grpc import WorkerServiceStub
 from snakepit._transport._methods import LIST_POOLS
 from tests.cluster import pool_tools
+from tests.jobs.nodes import pool_of
 from tests.support.fake_node import FakeNode
 from tests.support.mcp_node import snakepit as command
 from tests.support.real_nodes import local_cluster, needs_nodes
@@ -108,6 +109,18 @@ def test_a_call_behind_a_closed_stream_learns_the_setting(client: Client, gate: 
             client.call("pid", options=CallOptions(pool="held", wait=False))
         gate.open()
     assert "cancel_yield_ms" in raised.value.hint
+
+
+def test_a_new_pool_serves_the_next_call_through_any_node() -> None:
+    with local_cluster(3, workers=0) as cluster, snakepit.connect(cluster.endpoints[0]) as admin:
+        for number, endpoint in enumerate(cluster.endpoints):
+            with snakepit.connect(endpoint, timeout_s=WAIT_S) as client:
+                # Nodes apply changes at intervals, so one that follows another is pending for longest.
+                admin.put_pool("idle", pool_of(pool_tools, 1) | {"placement": {"step": str(number)}})
+                admin.put_pool(f"new-{number}", pool_of(pool_tools, 1))
+                key = {"idempotency_key": "once"} if number == 1 else {}
+                assert client.call_with("pid", {}, options=CallOptions(pool=f"new-{number}", **key)).value
+                admin.remove_pool(f"new-{number}")
 
 
 def test_other_slots_serve_meanwhile(client: Client, gate: Gate) -> None:

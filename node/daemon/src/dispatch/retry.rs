@@ -164,7 +164,7 @@ impl Dispatcher {
     }
 
     async fn select_target(&self, call: &ToolCall, history: &History) -> Result<Target, Failure> {
-        if self.peers.recently_had_tool(call.tool(), &call.pool) {
+        if !self.catalog.has_tool(call.tool(), &call.pool) {
             Box::pin(self.catalog.wait_for_called_tool(call)).await?;
         }
         match place(&*self.catalog, call, history) {

@@ -5,10 +5,11 @@
 //! Throughout this module, an empty `pool` argument means any pool.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use snakepit_machine::{PoolRow, Rate};
+use snakepit_machine::{PoolRow, Principal, Rate};
 use snakepit_pool::{Journal, PoolKind, PoolView, Provider, StartingPool, ToolCall};
 use snakepit_proto::bridge::ToolSpec;
 
@@ -172,11 +173,33 @@ impl Catalog {
         starting
     }
 
+    /// Whether the state has a change that the running pools do not reflect yet.
+    pub(crate) fn has_pending_pools(&self) -> bool {
+        self.applied_pools_position.load(Ordering::Acquire)
+            != self.replica.state.head().pools_position
+    }
+
+    /// Waits until the running pools reflect every acknowledged change.
+    pub(crate) async fn catch_up(&self, deadline: Option<Instant>) -> Result<(), Failure> {
+        let mut context = self.replica.internal_context(&Principal::default())?;
+        context.deadline = deadline.map_or(context.deadline, |it| context.deadline.min(it.into()));
+        self.replica.catch_up_for(&context).await?;
+        while self.has_pending_pools() {
+            if tokio::time::Instant::now() >= context.deadline {
+                return Err(Failure::Unavailable(
+                    "it has not applied a change to the pools yet".into(),
+                ));
+            }
+            tokio::time::sleep(START_CHECK_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// Waits up to `limit` for all pools to report their tools. Returns the pools that are still starting.
     pub(crate) async fn wait_for_pools(&self, limit: Duration) -> Vec<String> {
         let started_at = Instant::now();
         loop {
-            let has_reports = self.peers.have_all_been_polled();
+            let has_reports = self.peers.have_all_been_polled() && !self.has_pending_pools();
             let starting = self.starting_pools("");
             if (has_reports && starting.is_empty()) || started_at.elapsed() >= limit {
                 let mut names: Vec<_> = starting.into_iter().map(|pool| pool.name).collect();
@@ -208,12 +231,18 @@ impl Catalog {
         bytes: impl Fn() -> usize,
     ) -> Result<(), Failure> {
         let started_at = Instant::now();
-        let mut permit = None;
+        let (mut permit, mut has_caught_up) = (None, false);
         while !self.has_tool(tool, pool) {
             let has_reports =
                 self.peers.have_all_been_polled() && !self.peers.recently_had_tool(tool, pool);
             let has_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
             match self.starting_pools(pool).first() {
+                None if has_time && !has_caught_up => {
+                    // The tool's pool may have just been added. Without a leader, the known pools decide.
+                    let _ = Box::pin(self.catch_up(deadline)).await;
+                    has_caught_up = true;
+                    continue;
+                }
                 None if has_reports || !has_time => break,
                 None => {}
                 Some(starting) if !has_time || started_at.elapsed() >= starting.queue_timeout => {

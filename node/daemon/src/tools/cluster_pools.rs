@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use snakepit_config::{parse_pool, prepare_definition};
 use snakepit_machine::{
-    Answer, Body, JobRows as _, PoolRow, Principal, PutPool, ReleasesRow, RowsExt as _, json,
+    Answer, Body, JobRows as _, PoolRow, PutPool, ReleasesRow, RowsExt as _, json,
 };
 use snakepit_pool::{Control, PoolSettings, Pools, labels};
 use snakepit_proto::cluster;
@@ -79,8 +79,6 @@ pub(crate) struct ClusterPools {
     fleets: Arc<Fleets>,
     /// Locked during a requested check, so that requests can't start any number of processes.
     checker: Mutex<JobChecker>,
-    /// The position of the last pool change that the running pools reflect.
-    applied: AtomicU64,
 }
 
 impl ClusterPools {
@@ -95,7 +93,6 @@ impl ClusterPools {
                 jobs,
             }),
             catalog,
-            applied: AtomicU64::default(),
         })
     }
 
@@ -107,26 +104,6 @@ impl ClusterPools {
         let starvation = sample_starvation(self.replica.clone(), self.pools.clone());
         tasks::spawn_until(stop, starvation);
         tasks::spawn_until(stop, self.fleets.clone().run());
-    }
-
-    /// Whether the state has a change that the running pools do not reflect yet.
-    pub(crate) fn is_pending(&self) -> bool {
-        self.applied.load(Ordering::Acquire) != self.replica.state.head().pools_position
-    }
-
-    /// Waits until the running pools reflect every acknowledged change.
-    pub(crate) async fn catch_up(&self) -> Result<(), Failure> {
-        let context = self.replica.internal_context(&Principal::default())?;
-        self.replica.catch_up_for(&context).await?;
-        while self.is_pending() {
-            if tokio::time::Instant::now() >= context.deadline {
-                return Err(Failure::Unavailable(
-                    "it has not applied a change to the pools yet".into(),
-                ));
-            }
-            tokio::time::sleep(CHECK_INTERVAL_MIN).await;
-        }
-        Ok(())
     }
 
     /// Fails for a fleet. A release would disconnect its workers, and make the nodes run its code.
@@ -173,7 +150,8 @@ impl ClusterPools {
             if last_position != Some(position) {
                 match self.apply().await {
                     Ok(releases) => {
-                        self.applied.store(position, Ordering::Release);
+                        let applied = &self.catalog.applied_pools_position;
+                        applied.store(position, Ordering::Release);
                         self.releases.trim_cache(&releases).await;
                         last_position = Some(position);
                     }
@@ -259,7 +237,7 @@ impl ClusterPools {
     /// The pools of the cluster and of this node, with their status on this node.
     pub(crate) async fn list_pools(&self) -> Result<Vec<cluster::Pool>, Failure> {
         let rows = self.catalog.pool_rows().await?;
-        let pending = self.is_pending();
+        let pending = self.catalog.has_pending_pools();
         let local_pools = self.pools.stats().into_iter();
         let mut pools: BTreeMap<String, cluster::Pool> =
             local_pools.map(|pool| (pool.name.clone(), pool)).collect();

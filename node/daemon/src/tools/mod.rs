@@ -34,6 +34,7 @@ mod streaming;
 mod versions;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use snakepit_pool::Pools;
 
@@ -55,6 +56,8 @@ pub(crate) struct Catalog {
     pub(crate) peers: Peers,
     pub(crate) streaming_workflows: StreamingWorkflows,
     fleet_codes: FleetCodes,
+    /// The position of the last pool change that the running pools reflect.
+    applied_pools_position: AtomicU64,
 }
 
 impl Catalog {
@@ -65,6 +68,7 @@ impl Catalog {
             pools,
             peers,
             streaming_workflows: StreamingWorkflows::default(),
+            applied_pools_position: AtomicU64::default(),
         })
     }
 }

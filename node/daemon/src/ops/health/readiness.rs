@@ -141,7 +141,7 @@ impl ReadinessChecks for Readiness {
     }
 
     fn unready_pools(&self, names: &[&str]) -> String {
-        if self.0.cluster_pools.is_pending() {
+        if self.0.catalog.has_pending_pools() {
             return "the node has not applied the latest change of pools yet".into();
         }
         let pools = self.0.pools.stats();

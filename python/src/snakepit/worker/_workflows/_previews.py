@@ -13,6 +13,8 @@ _MORE: Final = "…"
 _VALUE_BYTES_MIN: Final = 64
 # Redaction sees this much more of a long text, so that it recognizes a secret at the cut.
 _MARGIN_BYTES: Final = 512
+# The sizes of the lists and maps in one value, by id. Each level would otherwise measure them again.
+_Sizes = dict[int, int]
 
 
 class Preview(NamedTuple):
@@ -25,12 +27,12 @@ class Preview(NamedTuple):
 def preview(arguments: dict[str, Any]) -> Preview:
     """Redact and shorten each value."""
     # Redacting all of a long conversation would be slow.
-    excerpt = _shorten(arguments, PREVIEW_BYTES_MAX, _MARGIN_BYTES)
+    excerpt = _shorten(arguments, PREVIEW_BYTES_MAX, _MARGIN_BYTES, {})
     text = canonical(excerpt)
     clean = redact_value(excerpt) if may_redact(text) else excerpt
     if excerpt is arguments and clean == excerpt:
         return Preview(text.encode(), set())
-    shown = clean if excerpt is arguments else _shorten(clean, PREVIEW_BYTES_MAX, 0)
+    shown = clean if excerpt is arguments else _shorten(clean, PREVIEW_BYTES_MAX, 0, {})
     return Preview(canonical(shown).encode(), {name for name in excerpt if clean.get(name) != excerpt[name]})
 
 
@@ -40,15 +42,15 @@ def is_own_preview(text: str) -> bool:
     return is_short and not may_redact(text)
 
 
-def _shorten(value: Any, budget: int, margin: int) -> Any:
+def _shorten(value: Any, budget: int, margin: int, known: _Sizes) -> Any:
     if isinstance(value, str):
         text = value[: budget + margin].encode()[: budget + margin].decode(errors="ignore")
         return value if text == value else text + _MORE
-    if not isinstance(value, dict | list) or _size(value) <= budget:
+    if not isinstance(value, dict | list) or _size(value, known) <= budget:
         return value
     items = list(_items(value))
-    share, count = _fair_share(items, budget)
-    kept = [_shorten(item, share, margin) for item in items[:count]]
+    share, count = _fair_share(items, budget, known)
+    kept = [_shorten(item, share, margin, known) for item in items[:count]]
     is_whole = count == len(items)
     if isinstance(value, list):
         return kept if is_whole else [*kept, _MORE]
@@ -56,12 +58,12 @@ def _shorten(value: Any, budget: int, margin: int) -> Any:
     return pairs if is_whole else {**pairs, _MORE: _MORE}
 
 
-def _fair_share(items: list[Any], budget: int) -> tuple[int, int]:
+def _fair_share(items: list[Any], budget: int, known: _Sizes) -> tuple[int, int]:
     """The size to which the large items are cut, and how many items fit. Small ones stay whole."""
     sizes = []
     spare = budget
     for item in items:
-        size = _size(item) + 1
+        size = _size(item, known) + 1
         if min(size, _VALUE_BYTES_MIN) > spare:
             break
         spare -= min(size, _VALUE_BYTES_MIN)
@@ -75,17 +77,19 @@ def _fair_share(items: list[Any], budget: int) -> tuple[int, int]:
     return share, len(sizes)
 
 
-def _size(value: Any) -> int:
+def _size(value: Any, known: _Sizes) -> int:
     """About the size of its JSON. Counting stops once it is too large for a preview."""
     if isinstance(value, str):
         return len(value if value.isascii() else value[:PREVIEW_BYTES_MAX].encode()) + 2
     if not isinstance(value, dict | list):
         return len(str(value))
-    size = 1
-    for item in _items(value):
-        size += _size(item) + 1
-        if size > PREVIEW_BYTES_MAX:
-            break
+    if (size := known.get(id(value))) is None:
+        size = 1
+        for item in _items(value):
+            size += _size(item, known) + 1
+            if size > PREVIEW_BYTES_MAX:
+                break
+        known[id(value)] = size
     return size
 
 

@@ -69,6 +69,11 @@ def is_older_protocol(text: str) -> bool:
     return "the worker uses protocol version 2, the node 1" in text
 
 
+def is_erased(text: str) -> bool:
+    """Whether a request was refused because the subject of its session was erased."""
+    return re.search("the values of .+ were erased", text) is not None
+
+
 def too_large(text: str) -> tuple[str, str, bool] | None:
     """The size of a message that is too large, the limit, and whether it was a response."""
     if match := re.search(_TOO_LARGE, text):

@@ -15,6 +15,7 @@ from typing import Any, Final
 from snakepit import errors
 from snakepit._client._aio_job import AsyncJob
 from snakepit._client._aio_session import AsyncSession
+from snakepit._transport import _wording
 from snakepit.integrations import _chat_jobs, _large_values, _ui_stream
 from snakepit.integrations._extras import needs_extra
 from snakepit.integrations._ui_stream import Answer, Chunk, Message
@@ -287,7 +288,7 @@ async def _events(chunks: AsyncGenerator[Chunk, None]) -> AsyncIterator[str]:
 
 
 def _refuse(_request: Request, error: Exception) -> Response:
-    if isinstance(error, errors.Refused) and " were erased" in error.message:
+    if isinstance(error, errors.Refused) and _wording.is_erased(error.message):
         return PlainTextResponse("This account was erased.", 410)
     status = next((code for kind, code in _STATUSES.items() if isinstance(error, kind)), 503)
     # A chat without messages need not have a session.

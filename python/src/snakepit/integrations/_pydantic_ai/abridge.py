@@ -7,14 +7,10 @@ error doesn't tell whether the input was at fault: providers and their clients r
 
 from __future__ import annotations
 
-from typing import Final
-
 import pydantic_ai as ai
 
+from snakepit.integrations._job_turn import abridge
 from snakepit.integrations._pydantic_ai.messages import FAILED, Message, load
-
-_LENGTH_MAX: Final = 10_000
-_NOTE: Final = "[Files and any further text are omitted, because this turn failed.]"
 
 
 def load_for_model(stored: list[Message]) -> list[ai.ModelMessage]:
@@ -34,13 +30,10 @@ def load_for_model(stored: list[Message]) -> list[ai.ModelMessage]:
 def _abridge(part: ai.ModelRequestPart) -> None:
     if isinstance(part, ai.UserPromptPart):
         items = [part.content] if isinstance(part.content, str) else part.content
-        texts = [it.content if isinstance(it, ai.TextContent) else it for it in items]
-        text = "\n".join(it for it in texts if isinstance(it, str))
-        has_files = not all(isinstance(it, str | ai.CachePoint) for it in texts)
+        shown = (it for it in items if not isinstance(it, ai.CachePoint))
+        content = [it.content if isinstance(it, ai.TextContent) else it for it in shown]
     elif type(part) is ai.ToolReturnPart:  # pydantic-ai reads the content of its subclasses
-        text = part.model_response_str()
-        has_files = bool(part.files)
+        content = [part.model_response_str(), *part.files]
     else:
         return
-    if has_files or len(text) > _LENGTH_MAX:
-        part.content = f"{text[:_LENGTH_MAX]}\n{_NOTE}"
+    part.content = abridge(content) or part.content

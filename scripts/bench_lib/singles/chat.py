@@ -66,6 +66,8 @@ DEFAULT_ROWS = "stream,drafts,first-token,async-steps,steps,async-models,models,
 TOOL_BYTES = 256
 # The number of streamed chats at which each system is fastest on two cores.
 CHATS = {"snakepit": 500, "postgres": 500, "restate": 500, "langgraph": 250, "dbos": 31}
+# The same for an agent's turns.
+AGENTS = {"snakepit": 125, "dbos": 62, "plain": 62}
 RATIOS = "Workload | System | Result | Compared with | Its result | Ratio"
 COSTS = "Load | System | CPU of client (ms) | Servers | Workers | Total | Entries | Requests | Node (MB)"
 ADDED = "System | CPU for a turn (ms) | Added to the plain agent | Share of what DBOS adds"
@@ -121,10 +123,11 @@ def workloads(flags: argparse.Namespace) -> Iterator[list[Comparison]]:
             cell = Cell(theirs, callers, sessions=sessions)
             engines = selected(Side("restate", cell), Side("dbos", cell))
             steps.append(Comparison(row, title, Side("snakepit", cell._replace(op=ours)), engines))
-    rivals = [*selected(chats("dbos", 62, "agent")), chats("plain", 31, "agent")]
+    count, *counts = (flags.agents[name] for name in AGENTS)
+    rivals = [*selected(chats("dbos", counts[0], "agent")), chats("plain", counts[1], "agent")]
     agents = [
-        Comparison("agent", "Agent as a chat turn", chats("agent", 31, "agent"), rivals),
-        Comparison("agent", "Agent as a workflow", chats("agent-workflow", 31, "agent-drafts"), rivals),
+        Comparison("agent", "Agent as a chat turn", chats("agent", count, "agent"), rivals),
+        Comparison("agent", "Agent as a workflow", chats("agent-workflow", count, "agent-drafts"), rivals),
     ]
     tools = []
     for name, op in (*((name, "atomic") for name in CELLS), ("many", "plain")):
@@ -333,10 +336,14 @@ def read_flags(parser: argparse.ArgumentParser, words: Sequence[str] | None = No
     def numbers(text: str) -> list[int]:
         return [int(word) for word in text.split(",")]
 
-    def chats(text: str) -> dict[str, int]:
-        if text.isdecimal():
-            return dict.fromkeys(CHATS, int(text))
-        return CHATS | {name: int(count) for name, count in (word.split("=") for word in text.split(","))}
+    def add_counts(option: str, best: dict[str, int], what: str) -> None:
+        def counts(text: str) -> dict[str, int]:
+            if text.isdecimal():
+                return dict.fromkeys(best, int(text))
+            return best | {name: int(count) for name, count in (word.split("=") for word in text.split(","))}
+
+        default = ",".join(f"{name}={count}" for name, count in best.items())
+        add(option, type=counts, default=default, help=f"{what} at once: N, or by system (%(default)s)")
 
     def build(text: str) -> tuple[str, tuple[Path, str]]:
         name, paths = text.split("=")
@@ -350,8 +357,8 @@ def read_flags(parser: argparse.ArgumentParser, words: Sequence[str] | None = No
     add("--against", type=names, default=",".join(RIVALS), help="other systems, or none (%(default)s)")
     add("--rounds", type=int, default=5, help="measurements of each side (5)")
     add("--duration", type=float, default=10.0, help="seconds per measurement (10)")
-    best = ",".join(f"{name}={count}" for name, count in CHATS.items())
-    add("--chats", type=chats, default=best, help="streamed chats at once: N, or by system (%(default)s)")
+    add_counts("--chats", CHATS, "streamed chats")
+    add_counts("--agents", AGENTS, "turns of the agent")
     add("--callers", type=numbers, default="1,64", help="concurrent callers of steps (1,64)")
     add("--dbos-tokens", type=int, default=25, help="tokens in each write of DBOS (25)")
     add("--restate-workers", type=int, choices=(1, 2), default=2, help="processes of its service (2)")
@@ -361,10 +368,11 @@ def read_flags(parser: argparse.ArgumentParser, words: Sequence[str] | None = No
     flags.also = dict(flags.also)
     if taken := flags.also.keys() & {*RIVALS, "snakepit", "web", "agent", "agent-workflow", "plain"}:
         parser.error(f"--also: the name {min(taken)} is taken")
-    for option, valid in (("rows", ROWS), ("against", RIVALS), ("chats", CHATS)):
+    for option, valid in (("rows", ROWS), ("against", RIVALS), ("chats", CHATS), ("agents", AGENTS)):
         if unknown := set(getattr(flags, option)) - set(valid):
             parser.error(f"--{option}: unknown name {min(unknown)}; use {', '.join(valid)}")
-    if min(flags.rounds, flags.duration, flags.dbos_tokens, *flags.callers, *flags.chats.values()) <= 0:
+    counts = *flags.callers, *flags.chats.values(), *flags.agents.values()
+    if min(flags.rounds, flags.duration, flags.dbos_tokens, *counts) <= 0:
         parser.error("counts and durations must be positive")
     flags.binary = Path(flags.binary).resolve()
     return flags

@@ -64,6 +64,6 @@ async fn check_ready_for_fleets(node: &Node) -> Result<(), Status> {
             "node {id} is paused, or cannot run jobs now"
         )));
     }
-    let caught_up = node.catalog.catch_up(None).await;
+    let caught_up = node.catalog.catch_up().await;
     caught_up.map_err(|failure| unavailable(format!("node {id} is not ready: {failure}")))
 }

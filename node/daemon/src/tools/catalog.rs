@@ -15,6 +15,7 @@ use snakepit_proto::bridge::ToolSpec;
 
 use super::Catalog;
 use crate::failure::Failure;
+use crate::request::RequestContext;
 
 /// How often to poll pools that are starting.
 const START_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -180,10 +181,21 @@ impl Catalog {
     }
 
     /// Waits until the running pools reflect every acknowledged change.
-    pub(crate) async fn catch_up(&self, deadline: Option<Instant>) -> Result<(), Failure> {
+    pub(crate) async fn catch_up(&self) -> Result<(), Failure> {
+        let context = self.replica.internal_context(&Principal::default())?;
+        self.replica.catch_up_for(&context).await?;
+        self.wait_for_pending_pools(&context).await
+    }
+
+    /// Like [`Self::catch_up`], but without a leader it soon settles for the changes that this node has.
+    async fn try_catch_up(&self, deadline: Option<Instant>) -> Result<(), Failure> {
         let mut context = self.replica.internal_context(&Principal::default())?;
         context.deadline = deadline.map_or(context.deadline, |it| context.deadline.min(it.into()));
-        self.replica.catch_up_for(&context).await?;
+        self.replica.wait_for_latest(&context).await;
+        self.wait_for_pending_pools(&context).await
+    }
+
+    async fn wait_for_pending_pools(&self, context: &RequestContext) -> Result<(), Failure> {
         while self.has_pending_pools() {
             if tokio::time::Instant::now() >= context.deadline {
                 return Err(Failure::Unavailable(
@@ -238,8 +250,8 @@ impl Catalog {
             let has_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
             match self.starting_pools(pool).first() {
                 None if has_time && !has_caught_up => {
-                    // The tool's pool may have just been added. Without a leader, the known pools decide.
-                    let _ = Box::pin(self.catch_up(deadline)).await;
+                    // The tool's pool may have just been added.
+                    let _ = Box::pin(self.try_catch_up(deadline)).await;
                     has_caught_up = true;
                     continue;
                 }

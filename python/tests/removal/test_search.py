@@ -39,6 +39,8 @@ def encodings(secret: str) -> dict[str, object]:
         "form": f"key={quote_plus(secret)}",
         "pickle": pickle.dumps({"key": secret}),
         "zlib": base64.b64encode(zlib.compress(data * 20)).decode(),
+        "mime": base64.encodebytes(b"x" * 54 + data).decode(),
+        "pem": base64.encodebytes(b"x" * 55 + data).replace(b"\n", b"\r\n"),
         "url-safe": base64.urlsafe_b64encode(b"\xfb\xff" + data).decode().rstrip("="),
         **{
             f"basic-{user}": base64.b64encode(f"{user}:{secret}".encode()).decode()

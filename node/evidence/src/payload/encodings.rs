@@ -20,18 +20,23 @@ pub(super) fn inflated(data: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// The content of each run of at least `chars_min` Base64 characters, in the standard or the URL-safe alphabet. The
-/// bytes before the encoded data may look like Base64 too, so each run is decoded at all four alignments.
+/// bytes before the encoded data may look like Base64 too, so each run is decoded at all four alignments. MIME and PEM
+/// wrap their lines, so a line break doesn't end a run.
 pub(super) fn from_base64(data: &[u8], chars_min: usize) -> impl Iterator<Item = Vec<u8>> {
-    let runs = data.split(|byte| sextet(*byte).is_none());
+    let runs = data.split(|byte| sextet(*byte).is_none() && !matches!(byte, b'\r' | b'\n'));
     let runs = runs.filter(move |run| run.len() >= chars_min.max(4));
-    runs.flat_map(|run| (0..4).map(|skip| decode_run(&run[skip..])))
+    runs.flat_map(|run| {
+        let sextets = Vec::from_iter(run.iter().filter_map(|byte| sextet(*byte)));
+        (0..sextets.len().min(4)).map(move |skip| decode_run(&sextets[skip..]))
+    })
 }
 
-fn decode_run(run: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(run.len());
-    for group in run.chunks(4) {
-        let sextets = group.iter().filter_map(|byte| sextet(*byte));
-        let bits = sextets.fold(0, |bits: u32, sextet| (bits << 6) | u32::from(sextet));
+fn decode_run(sextets: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(sextets.len());
+    for group in sextets.chunks(4) {
+        let bits = group
+            .iter()
+            .fold(0, |bits: u32, sextet| (bits << 6) | u32::from(*sextet));
         let bits = bits << (32 - 6 * group.len());
         bytes.extend(&bits.to_be_bytes()[..group.len() - 1]);
     }

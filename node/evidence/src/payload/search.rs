@@ -19,7 +19,7 @@ const COMPRESSED_CHARS_MIN: usize = 24;
 /// A search for one value. It must get the events in the order of the log.
 pub struct ValueSearch {
     finder: Finder<'static>,
-    /// Whether the value has characters that JSON, `repr` or a URL may escape.
+    /// Whether the value has characters that a URL may escape.
     can_be_escaped: bool,
     /// Whether the value may be a number, which events store in binary.
     is_number: bool,
@@ -55,7 +55,9 @@ impl ValueSearch {
         let chars_min = (self.finder.needle().len() * 4 / 3).min(COMPRESSED_CHARS_MIN);
         inflated(data).any(is_inside)
             || from_base64(data, chars_min).any(is_inside)
-            || (self.can_be_escaped && from_url(data).chain(unescaped(data)).any(is_inside))
+            || (self.can_be_escaped && from_url(data).any(is_inside))
+            // The line breaks of Base64 are escaped too.
+            || unescaped(data).is_some_and(is_inside)
     }
 
     fn is_number_in(&self, payload: &Payload) -> bool {

@@ -67,6 +67,17 @@ def test_only_the_chats_named_after_the_session_are_deleted(client, form, prefix
     assert len(before - {it.id for it in client.sessions("*")}) == 4
 
 
+def test_a_fork_under_another_id_carries_a_chat_past_the_deletion(nodes):
+    session = new_chat(nodes)
+    thread, copy = f"langgraph/{session.id}", f"copy-{session.id}"
+    stored = nodes.client.session(thread).names()
+    nodes.command("session", "fork", thread, "--at", "0s", "--as", copy)
+    session.delete_session()
+    nodes.command("session", "fork", copy, "--at", "0s", "--as", thread)
+    assert chats(nodes.client, session.id) == ["langgraph"]
+    assert nodes.client.session(thread).names() == stored
+
+
 def test_nodes_derive_the_same_names_as_the_integrations(nodes):
     for name in ["x" * 48, "x" * 49, "a.b_c@d-e", *ODD_IDS[:7]]:
         count = len(list(nodes.client.sessions("*")))

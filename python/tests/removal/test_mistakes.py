@@ -66,6 +66,9 @@ def test_a_new_node_warns_about_old_segments(site: Site, capfd: pytest.CaptureFi
 def test_an_incident_names_all_copies_and_remembers_the_removal(site: Site) -> None:
     site.found("old")
     site.json("session", "create", "source")
+    with site.connect() as client:
+        for chat in ("source", "other"):
+            client.create_session(f"langgraph/{chat}", metadata={"thread_id": f'"{chat}"'})
     for original, copy in [("source", "first"), ("first", "second")]:
         site.json("session", "fork", original, "--at", "0s", "--as", copy)
         site.json("session", "rm", original)
@@ -73,6 +76,7 @@ def test_an_incident_names_all_copies_and_remembers_the_removal(site: Site) -> N
     [old] = site.stop()
     kept = site.restore("new", old, "--remove-session", "source")["removal"]["kept"]
     assert (kept["forks"], kept["ended_forks"]) == (["second"], ["first"])
+    assert kept["chats"] == ["langgraph/source"]
     [checked] = site.json("log", "verify", "--rewrite-of", old)
     assert checked["removed_sessions"] == ["source"]
 

@@ -19,7 +19,7 @@ mod jobs;
 mod plan;
 mod table;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use snakepit_machine::{Cause, Event, Payload, Removal, stored};
 use snakepit_proto::events::schema::Wire;
@@ -55,6 +55,13 @@ impl Scope {
     fn includes(&self, session_id: &str) -> bool {
         self.sessions.is_empty() || self.sessions.contains(session_id)
     }
+}
+
+/// The ids of the chats that a session with this metadata holds for an agent framework. Every release has stored them as JSON.
+pub fn chat_ids(metadata: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
+    let values = ["thread_id", "session_id"].map(|key| metadata.get(key));
+    let values = values.into_iter().flatten();
+    values.filter_map(|json| serde_json::from_str(json).ok())
 }
 
 /// The rules of one removal.

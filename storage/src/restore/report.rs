@@ -7,7 +7,7 @@ use serde::Serialize;
 use snakepit_machine::{Event, Payload, Postponement, Removal, Rows, RowsExt as _};
 
 use crate::error::rows_error;
-use crate::removal::{Fate, Hold, Kind, Plan, Scope};
+use crate::removal::{Fate, Hold, Kind, Plan, Scope, chat_ids};
 use crate::replay::SpillMap;
 use crate::state_store::StateStore;
 
@@ -73,6 +73,8 @@ pub struct Kept {
     pub forks: BTreeSet<String>,
     /// The same for sessions that have ended, but whose events stay.
     pub ended_forks: BTreeSet<String>,
+    /// The sessions, ended or not, in which an agent framework has kept a chat with the id of a removed session.
+    pub chats: BTreeSet<String>,
     /// Events of any age that belong to no session, and are about calls of removed sessions.
     pub late_call_events: u64,
     /// The sessions that have the output of a call which began in a removed session with the same id.
@@ -209,7 +211,7 @@ impl<'a> Tally<'a> {
         Ok(())
     }
 
-    /// Name a kept session if it descends from a removed one.
+    /// Name a kept session if it descends from a removed one, or holds its chat.
     fn follow_fork(&mut self, event: &Event) -> io::Result<()> {
         let Payload::SessionCreated(body) = &event.payload else {
             return Ok(());
@@ -224,6 +226,11 @@ impl<'a> Tally<'a> {
                 false => &mut kept.ended_forks,
             };
             names.insert(event.session_id.clone());
+        }
+        for id in chat_ids(&body.metadata) {
+            if self.plan.removes_session(&id)? {
+                kept.chats.insert(event.session_id.clone());
+            }
         }
         Ok(())
     }

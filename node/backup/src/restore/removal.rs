@@ -160,6 +160,13 @@ impl<'a> RemovalReport<'a> {
                 some_of(&kept.ended_forks)
             );
         }
+        if !kept.chats.is_empty() {
+            tell!(
+                notes,
+                "warning: these sessions keep the chats that are named after removed ones: {}\nhint: delete those that still exist, and remove them too, with --remove-session",
+                some_of(&kept.chats)
+            );
+        }
         if kept.late_call_events > 0 {
             tell!(
                 notes,

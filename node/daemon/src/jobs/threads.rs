@@ -15,6 +15,7 @@ use snakepit_machine::{
     SessionRow, attempt_of,
 };
 use snakepit_storage::StateView;
+use snakepit_storage::removal::chat_ids;
 
 use super::Jobs;
 use super::awaited_children::IsWorkflow;
@@ -183,7 +184,7 @@ fn candidates(rows: &StateView<'_>, id: &str) -> Result<BTreeSet<String>, Failur
     Ok(ids.filter(|id| id.len() <= ID_BYTES_MAX).collect())
 }
 
-/// The candidates that a framework has created for this id. Every release has put that id into their metadata, as JSON.
+/// The candidates that a framework has created for this id.
 fn threads_among(
     rows: &StateView<'_>,
     candidates: &BTreeSet<String>,
@@ -193,10 +194,7 @@ fn threads_among(
     let mut threads = Vec::new();
     for candidate in candidates {
         if let Some(session) = live(rows, candidate, now_ms)?
-            && ["thread_id", "session_id"]
-                .iter()
-                .filter_map(|key| session.metadata.get(*key))
-                .any(|json| serde_json::from_str::<String>(json).is_ok_and(|it| it == id))
+            && chat_ids(&session.metadata).any(|it| it == id)
         {
             threads.push(candidate.clone());
         }

@@ -56,6 +56,7 @@ class Adapter(BaseAdapter):
         "law_1 history": "a turn is given no history, but continues its thread",
         "law_1 workflow": "the turn is a child job, so other arguments block. See test_langgraph_laws.py",
         "stop workflow": "in memory, a workflow can't run beside its child. See test_langgraph_laws.py",
+        "law_2 has_refused": "a saved error is only text, so refused input stays in the thread",
         "no_delta": "langchain-openai drops a chunk without a delta, along with its finish reason",
         "mcp": "a graph's tools are fixed, in a plain call too",
     }

@@ -257,16 +257,36 @@ def test_law_2_what_a_provider_has_refused_does_not_fail_later_turns(stage, part
         assert sent.count(document[::-1]) == 1
 
 
-def test_law_2_a_stopped_question_stays(stage):
-    stage.build(lambda _: [])
-    stage.provider.fail("lead 0", Hang(lambda: job.stop()))  # noqa: PLW0108
+@pytest.mark.parametrize("part", ["question", "result"])
+@pytest.mark.parametrize("end", ["stop", "cancel", "outage", "no_key", "no_credit"])
+def test_law_2_input_stays_whole_unless_its_content_is_refused(stage, part, end):
+    if end != "stop" and stage.kind is adapter_of("pydantic"):
+        pytest.skip("not for this framework: a failed turn commits nothing")
+    document = text_of(1, 30_000)
+
+    async def read() -> str:
+        """Read the document."""
+        return document
+
+    fault = {
+        "stop": Hang(lambda: job.stop()),  # noqa: PLW0108
+        "cancel": Refuse(429, {"retry-after": "3600"}),
+        "outage": Refuse(503),
+        "no_key": Refuse(401),
+        "no_credit": Refuse(400, message="Your credit balance is too low"),
+    }[end]
+    stage.build(*[[("read", {})]] * (part == "result"), lambda _: [], tools=[read])
+    stage.provider.fail(f"lead {int(part == 'result')}", *[fault] * 99)
     stage.client.pause_jobs()
-    job = stage.session.submit("turn", text="My name is Ann")
+    job = stage.session.submit("turn", text=document if part == "question" else "Read it")
     stage.client.resume_jobs()
-    stage.client.run_jobs()
+    stage.client.run_jobs(advance_s=600)
+    if end == "cancel":
+        job.cancel()
     stage.provider.scripts.clear()
+    stage.provider.faults.clear()
     stage.start("turn").result()
-    assert "My name is Ann" in stage.provider.requests[-1].text
+    assert document in stage.provider.requests[-1].text
 
 
 # --- 3. A provider's error gets the right wait ---

@@ -13,6 +13,7 @@ from langchain_core.prompts import ChatPromptTemplate
 from langchain_core.tools import tool as as_tool
 from langgraph.func import task
 from langgraph.types import RetryPolicy, interrupt
+from openai import RateLimitError
 
 from snakepit import (
     AsyncSession,
@@ -22,6 +23,7 @@ from snakepit import (
     Session,
     durable,
     errors,
+    step,
     testing,
     until_stopped,
     workflow,
@@ -276,8 +278,8 @@ def test_a_long_wait_suspends_the_job(provider, options, requests):
 
 
 @sync_and_async
-@pytest.mark.parametrize("case", ["plain", "task", "wrapped", "fallback"])
-def test_a_wait_never_repeats_a_tool_that_a_node_has_called(provider, tool, case):
+@pytest.mark.parametrize("case", ["step", "task", "wrapped", "fallback"])
+def test_a_node_can_keep_a_wait_from_repeating_its_tool(provider, tool, case):
     paid, model = [], chat_model("chat", provider.url)
 
     @as_tool
@@ -289,7 +291,7 @@ def test_a_wait_never_repeats_a_tool_that_a_node_has_called(provider, tool, case
         pay.invoke({"to": "ann"})
 
     def ask(state):
-        _ = task(pay_ann)().result() if case == "task" else pay_ann()
+        {"task": lambda: task(pay_ann)().result(), "step": step(pay_ann)}.get(case, pay_ann)()
         models = {"wrapped": SnakepitModel(model), "fallback": model.with_fallbacks([model])}
         return {"messages": [models.get(case, model).invoke(state["messages"])]}
 
@@ -297,11 +299,7 @@ def test_a_wait_never_repeats_a_tool_that_a_node_has_called(provider, tool, case
     with serving(react(ask, []).compile(SnakepitSaver()), retries=2) as (client, session):
         job = session.submit(tool, content="Go")
         client.run_jobs(advance_s=7200)
-        if case == "plain":
-            with pytest.raises(errors.ToolError, match="would repeat the finished tool pay"):
-                job.result()
-        else:
-            assert job.result() == ANSWER
+        assert job.result() == ANSWER
     assert paid == ["ann"]
 
 
@@ -323,18 +321,31 @@ def test_a_plain_model_in_create_agent_waits_without_repeating_a_tool(provider, 
         assert (job.result(), sorted(paid)) == (ANSWER, ["ann", "bob", "cy"])
 
 
-def test_a_graph_without_a_checkpointer_does_not_wait_after_a_tool(provider):
+@pytest.mark.parametrize("is_caught", [False, True])
+def test_a_graph_without_a_checkpointer_waits_unless_its_caller_catches_the_error(provider, is_caught):
+    paid = []
+
+    @step
+    def transfer() -> None:
+        paid.append("ann")
+
     def pay() -> None:
         """Pay somebody."""
+        transfer()
 
     @durable(name="unsaved")
-    def unsaved() -> None:
-        create_agent(chat_model("chat", provider.url), [pay]).invoke({"messages": ["Go"]})
+    def unsaved() -> str:
+        graph = create_agent(chat_model("chat", provider.url), [pay])
+        with contextlib.suppress(*[RateLimitError] * is_caught):
+            return graph.invoke({"messages": ["Go"]})["messages"][-1].text
+        return "busy"
 
     provider.scripts["lead"] = [[("pay", {})]]
     provider.fail("lead 1", BUSY)
-    with testing.connect([unsaved]) as client, pytest.raises(errors.ToolError, match="finished tool pay"):
-        client.submit("unsaved").result()
+    with testing.connect([unsaved]) as client:
+        job = client.submit("unsaved")
+        client.run_jobs(advance_s=60)
+        assert (job.result(), paid) == ("busy" if is_caught else ANSWER, ["ann"])
 
 
 def test_a_fallback_takes_over_without_a_wait(provider):

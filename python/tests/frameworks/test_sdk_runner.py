@@ -350,6 +350,18 @@ def test_a_guardrail_that_trips_gets_no_second_try(shop, side, mode):
     assert verdicts == [False]
 
 
+def test_a_question_that_trips_a_guardrail_is_hidden_from_later_turns(shop):
+    @agents.input_guardrail(run_in_parallel=False)
+    def check(_context, _agent, items):
+        return agents.GuardrailFunctionOutput(None, tripwire_triggered="forbidden" in str(items))
+
+    ask = shop.chat(shop.agent("lead", input_guardrails=[check]))
+    with pytest.raises(errors.ToolError, match="tripwire"):
+        ask("Something forbidden")
+    assert ask("Go") == ANSWER
+    assert "forbidden" not in shop.provider.requests[-1].text
+
+
 def test_the_guardrails_of_a_continued_turn_see_its_question(shop):
     seen = []
 

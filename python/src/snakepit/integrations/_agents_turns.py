@@ -10,28 +10,23 @@ from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
-from agents import Agent, ItemHelpers, RunHooks, Runner
+from agents import Agent, InputGuardrailTripwireTriggered, ItemHelpers, RunHooks, Runner
 from agents.run import DEFAULT_MAX_TURNS
 
-from snakepit._tools._durable import RetryLater, mark_final
+from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import until_stopped
 from snakepit.errors import Invalid, SnakepitError
 from snakepit.integrations._approvals import pause
-from snakepit.integrations._job_turn import (
-    FAILED_QUESTION,
-    INTERRUPTED,
-    abridge,
-    is_stopped,
-    remainder,
-    turn_key,
-)
+from snakepit.integrations._job_turn import INTERRUPTED, abridge, is_stopped, remainder, turn_key
 from snakepit.integrations._openai_agents import watcher
 from snakepit.integrations._openai_agents.runner import describe, judging_errors
 from snakepit.integrations._openai_agents.runs import Run, Settings
+from snakepit.integrations._providers import refuses_content
 from snakepit.integrations._run_inputs import digest
 from snakepit.worker._jobs._steps import step
 
 _REJECTED: Final = "Tool execution was not approved."
+_REFUSED_QUESTION: Final = "[This message is omitted, because it was refused.]"
 
 
 async def stream_turn(
@@ -56,6 +51,9 @@ async def stream_turn(
 
     The job waits for a busy provider without using retries. A stream without an end marker fails the attempt,
     unless you pass ``require_stream_end=False``.
+
+    If the provider refuses a request's content, or an input guardrail trips, later turns send a note instead
+    of the unanswered question, and abridge unanswered tool results. The session keeps the originals.
     """
     key = turn_key()
     waiting: list[int] = []
@@ -79,9 +77,8 @@ async def stream_turn(
                 shown += delta
                 yield delta
     except Exception as error:
-        if len(turn.items) == 1 and not isinstance(error, RetryLater):
-            with suppress(SnakepitError):
-                await session._connection.run(session._note_failure(_question_digest(turn.items[0])))
+        if isinstance(error, InputGuardrailTripwireTriggered) or refuses_content(error):
+            await turn.note_refusal()
         raise
     if is_stopped():
         await turn.add_items(turn.round if turn.items else [question])
@@ -149,20 +146,28 @@ class _Turn:
         return getattr(self._session, name)
 
     async def get_items(self, limit: int | None = None) -> list[Any]:
-        """The history for the model, without what may have failed an earlier turn."""
+        """The history for the model, without the refused input of earlier turns."""
         items: list[Any] = await self._session.get_items(limit)
-        is_unanswered, failed = not self.items, None
+        is_unanswered, refused = not self.items, None
         for item in reversed(items):
-            is_user, is_result = item.get("role") == "user", item.get("type") == "function_call_output"
-            if is_unanswered and is_result:
-                item["output"] = abridge(item["output"]) or item["output"]
-            elif is_unanswered and is_user:
-                if failed is None:
-                    failed = await self._session._connection.run(self._session._failed_questions())
-                if _question_digest(item) in failed:
-                    item["content"] = FAILED_QUESTION
-            is_unanswered = is_user or (is_unanswered and is_result)
+            is_user = item.get("role") == "user"
+            is_unanswered = is_unanswered and _is_input(item)
+            if is_unanswered and refused is None:
+                refused = await self._session._connection.run(self._session._refused_inputs())
+            if is_unanswered and refused and _input_digest(item) in refused:
+                if is_user:
+                    item["content"] = _REFUSED_QUESTION
+                else:
+                    item["output"] = abridge(item["output"]) or item["output"]
+            is_unanswered |= is_user
         return items
+
+    async def note_refusal(self) -> None:
+        """Record the input that follows the last response. With an open call, a sub-agent was refused."""
+        digests = [_input_digest(it) for it in itertools.takewhile(_is_input, reversed(self.items))]
+        if digests and not _open_calls(self.items):
+            with suppress(SnakepitError):
+                await self._session._connection.run(self._session._note_refusal(digests))
 
     async def add_items(self, items: list[Any]) -> None:
         """Save the items that the current round hasn't saved yet."""
@@ -288,8 +293,12 @@ class _Turn:
         return hooks
 
 
-def _question_digest(item: Any) -> str:
-    return digest(json.dumps(item.get("content"), sort_keys=True, default=str))
+def _is_input(item: Any) -> bool:
+    return bool(item.get("role") == "user" or item.get("type") == "function_call_output")
+
+
+def _input_digest(item: Any) -> str:
+    return digest(json.dumps(item.get("content", item.get("output")), sort_keys=True, default=str))
 
 
 def _key(item: Any) -> tuple[Any, Any]:

@@ -9,8 +9,6 @@ from snakepit._running import workflow_body
 from snakepit._tools._durable import current_job, shared_key
 
 INTERRUPTED: Final = "The tool call was interrupted. It may or may not have taken effect."
-# Replaces a question whose turn failed before any response. A provider or a guardrail may have refused it.
-FAILED_QUESTION: Final = "[This message is omitted, because its turn failed.]"
 _UNANSWERED_CHARS_MAX: Final = 10_000
 _OMITTED: Final = "[Files and any further text are omitted, because this turn failed.]"
 

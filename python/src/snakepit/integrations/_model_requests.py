@@ -14,22 +14,19 @@ from uuid import UUID
 
 from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.language_models import BaseChatModel
-from langchain_core.runnables import Runnable, RunnableConfig, ensure_config
+from langchain_core.runnables import Runnable, RunnableConfig
 from langchain_core.tracers.context import register_configure_hook
 
 from snakepit._running import StopRequest, current
 from snakepit._tools._durable import mark_final
 from snakepit._tools._hang_up import Abandoned, hang_up_on_stop, stop_scope
 from snakepit._tools._until_stopped import close, close_async
-from snakepit.errors import Refused
-from snakepit.integrations._job_turn import is_stopped
 from snakepit.integrations._providers import IncompleteStream, check_finish_reason, classify, plan_retry
 from snakepit.worker._jobs._provider_waits import ProviderBusy, pause_ms
 
 # Their APIs end every stream with a marker. LangChain doesn't require it behind a gateway, or before 1.9.3.
 _PROVIDERS: Final = ("anthropic", "azure", "openai")
 _POLL_S: Final = 0.1
-_TASK: Final = "langgraph_checkpoint_ns"
 
 
 @dataclass(slots=True)
@@ -45,7 +42,7 @@ class RequestGuard(BaseCallbackHandler):
     """Fails a stream that lacks its end, classifies a provider's errors, and ends requests on a stop.
 
     A callback can't send a request again. So the whole job waits for a busy provider, and then starts its
-    unfinished nodes again, unless that would repeat a finished tool.
+    unfinished nodes again.
     """
 
     raise_error = True
@@ -53,46 +50,19 @@ class RequestGuard(BaseCallbackHandler):
 
     def __init__(self) -> None:
         self._requests: dict[UUID, _Request] = {}
-        # The LangGraph task of each run. The first run contains the others.
+        # The LangGraph task of each run.
         self._tasks: dict[UUID, str | None] = {}
-        self._outermost_runs: dict[str | None, UUID] = {}
-        # A tool that has finished in each task whose result isn't saved yet.
-        self._unsaved_tools: dict[str, str] = {}
         self._tasks_at_token_limit: set[str | None] = set()
 
     def on_chain_start(self, *_: Any, run_id: UUID, metadata: Any = None, **__: Any) -> None:
         """Note the task."""
-        task = self._tasks[run_id] = (metadata or {}).get(_TASK)
-        self._outermost_runs.setdefault(task, run_id)
-
-    def on_tool_end(self, output: Any, *, name: str = "", **_: Any) -> None:
-        """Note the task whose end saves the result. Without a checkpointer, there is none."""
-        del output
-        config = ensure_config()
-        if task := config["metadata"].get(_TASK):
-            self._unsaved_tools[task if config["configurable"].get("__pregel_checkpointer") else ""] = name
-
-    def on_chain_end(self, *_: Any, run_id: UUID, **__: Any) -> None:
-        """Forget the tools of a task that has finished."""
-        if task := self._end_task(run_id):
-            for inner in list(self._unsaved_tools):
-                if inner.startswith(task):
-                    self._unsaved_tools.pop(inner, None)
+        self._tasks[run_id] = (metadata or {}).get("langgraph_checkpoint_ns")
 
     def on_chain_error(self, error: BaseException, *, run_id: UUID, **_: Any) -> None:
-        """Fail the job if another attempt would be wasted, or if a wait would repeat a tool."""
-        self._end_task(run_id)
+        """Fail the job if another attempt would be wasted."""
         is_unparsed = isinstance(error, ValueError) or type(error).__name__.startswith("StructuredOutput")
         if is_unparsed and self._tasks.get(run_id) in self._tasks_at_token_limit:
             mark_final(error)
-        if not self._unsaved_tools or run_id != next(iter(self._tasks), None):
-            return
-        if ("provider_busy" in vars(error) or isinstance(error, ProviderBusy)) and not is_stopped():
-            # Blocking the job wouldn't help, because a blocked job tries again every hour.
-            names = " and ".join(sorted({*self._unsaved_tools.values()}))
-            problem = f"the model provider is busy, and a wait would repeat the finished tool {names}"
-            hint = "give the graph a checkpointer, and call tools in a ToolNode, a @task or their own node"
-            raise mark_final(Refused(problem, hint=hint)) from error
 
     def on_chat_model_start(
         self, serialized: Any, messages: Any, *, run_id: UUID, metadata: Any = None, **_: Any
@@ -154,13 +124,6 @@ class RequestGuard(BaseCallbackHandler):
     def on_failed_request(self, run_id: UUID) -> None:
         """Called when a request has ended without a whole response."""
 
-    def _end_task(self, run_id: UUID) -> str | None:
-        """The task that ends with this run, if any."""
-        if self._outermost_runs.get(task := self._tasks.get(run_id)) != run_id:
-            return None
-        del self._outermost_runs[task]
-        return task
-
     def _end(self, run_id: UUID) -> _Request | None:
         request = self._requests.pop(run_id, None)
         if request is not None and request.stop_watching is not None:
@@ -196,10 +159,9 @@ def _check_end(message: Any, *, needs_end: bool) -> object:
 class SnakepitModel(Runnable[Any, Any]):
     """Wraps a chat model, so that a job waits for a busy provider at the request, and its node carries on.
 
-    Without it, a job that has to wait is suspended, and then starts its unfinished nodes again, or fails if
-    one of them has finished a tool. That also happens once a request would wait for more than `wait_s_max` in
-    total, or for half of the job's timeout or idle timeout. Until then, the job keeps its slot. Outside a
-    job, nothing waits.
+    Without it, a job that has to wait is suspended, and then starts its unfinished nodes again. That also
+    happens once a request would wait for more than `wait_s_max` in total, or for half of the job's timeout or
+    idle timeout. Until then, the job keeps its slot. Outside a job, nothing waits.
 
     `bind_tools` and similar methods return a wrapped model. To use fallbacks, wrap the model that has them.
     """

@@ -58,6 +58,10 @@ _EXHAUSTED: Final = {
     "project_spend_limit_exceeded",
     "usage_limit_reached",
 }
+# Some providers report a problem with the account as a bad request.
+_ACCOUNT: Final = re.compile(
+    r"quota|billing|credit|balance|(spend|usage|rate).limit|api.?key|credential|authenticat", re.IGNORECASE
+)
 # An ordinary rate limit has the same code, but its request is smaller than the limit.
 _SIZES: Final = re.compile(r"\bLimit:? (\d{1,15}),(?: Used:? \d+,)? Requested:? (\d{1,15})\b")
 _MESSAGE_CHARS_MAX: Final = 400
@@ -113,14 +117,7 @@ def classify(error: BaseException) -> Verdict | None:
         return Verdict("fail")
     if classes.isdisjoint(_ERRORS):
         return None
-    details = _details(getattr(error, "body", None))
-    codes = [details.get("code"), getattr(error, "error_code", None), details.get("type")]
-    labels = [*(kind.__name__ for kind in type(error).__mro__), *(it for it in codes if isinstance(it, str))]
-    # Inside a stream, OpenRouter puts the status in the code.
-    statuses = (getattr(error, "status_code", None), details.get("code"))
-    if (status := next((it for it in statuses if isinstance(it, int) and 400 <= it < 600), None)) is None:
-        status = next((_STATUSES[label] for label in labels if label in _STATUSES), 500)
-    message = str(details.get("message") or error)
+    status, labels, message = _describe(error)
     sizes = _SIZES.search(message)
     is_hopeless = not _EXHAUSTED.isdisjoint(labels) or (sizes is not None and int(sizes[2]) > int(sizes[1]))
     if is_hopeless or (status // 100 == 4 and status not in (408, 409, 429)):
@@ -132,6 +129,13 @@ def classify(error: BaseException) -> Verdict | None:
         message = message.replace(key, HIDDEN)
     message = " ".join(scrub_job_error(message).split())[:_MESSAGE_CHARS_MAX]
     return Verdict("wait", after_s, status, message)
+
+
+def refuses_content(error: BaseException) -> bool:
+    """Whether a provider has refused a request for its content, and so would refuse that content again."""
+    status, labels, message = _describe(error)
+    is_about_account = _ACCOUNT.search(" ".join([*labels, message]))
+    return classify(error) is not None and status in (400, 413, 422) and not is_about_account
 
 
 def plan_retry(error: BaseException) -> None:
@@ -170,6 +174,18 @@ def _classify_group(group: BaseExceptionGroup[Any]) -> Verdict | None:
     if len(waits) == len(verdicts):
         return waits[-1]
     return Verdict("fail" if all(it and it.action == "fail" for it in verdicts) else "retry")
+
+
+def _describe(error: BaseException) -> tuple[int, list[str], str]:
+    """The status of an error, its class names and codes, and its message."""
+    details = _details(getattr(error, "body", None))
+    codes = [details.get("code"), getattr(error, "error_code", None), details.get("type")]
+    labels = [*(kind.__name__ for kind in type(error).__mro__), *(it for it in codes if isinstance(it, str))]
+    # Inside a stream, OpenRouter puts the status in the code.
+    statuses = (getattr(error, "status_code", None), details.get("code"))
+    if (status := next((it for it in statuses if isinstance(it, int) and 400 <= it < 600), None)) is None:
+        status = next((_STATUSES[label] for label in labels if label in _STATUSES), 500)
+    return status, labels, str(details.get("message") or error)
 
 
 def _details(body: object) -> Mapping[str, Any]:

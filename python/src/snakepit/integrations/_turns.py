@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing
-from itertools import takewhile
 from typing import Any, Final
 from uuid import UUID, uuid4
 from weakref import WeakKeyDictionary
@@ -30,14 +29,7 @@ from snakepit._tools._until_stopped import until_stopped
 from snakepit.errors import Invalid
 from snakepit.integrations._approvals import pause
 from snakepit.integrations._interrupts import aresume_input, resume_input
-from snakepit.integrations._job_turn import (
-    FAILED_QUESTION,
-    INTERRUPTED,
-    abridge,
-    is_stopped,
-    remainder,
-    turn_key,
-)
+from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
 from snakepit.integrations._model_requests import RequestGuard
 from snakepit.integrations._providers import planning_retries
 from snakepit.integrations._run_inputs import RunInputs
@@ -62,8 +54,7 @@ def turn_input(
 
     If an earlier attempt of the current job has already added the message, this is None, which resumes the
     graph. Otherwise, it has the message, after an error result for each tool call that an interrupted turn
-    has left unanswered. The provider may have refused what a failed turn has left unanswered, so the input
-    also replaces such a question with a note, and abridges such tool results.
+    has left unanswered. The input of a failed turn stays in the thread, even if the provider has refused it.
 
     Each job runs one turn of a thread, so a second, different turn blocks the job. Unless the tool is
     serial, so does a retry with another `content` or `configurable`. To resume the job, pass the parts that
@@ -252,9 +243,8 @@ class _Answer(RequestGuard):
                     self.on_failed_request(request)
         super().on_chain_error(error, run_id=run_id)
 
-    def on_tool_end(self, output: Any, **named: Any) -> None:
+    def on_tool_end(self, output: Any, **_: Any) -> None:
         """Keep the result, because a node with several calls saves none until all have finished."""
-        super().on_tool_end(output, **named)
         self._tool_results.append(output)
 
     def add_token(self, namespace: tuple[str, ...], data: tuple[BaseMessage, Any]) -> str:
@@ -321,24 +311,7 @@ def _input(latest: Any, saved: Any, question: _Question) -> Any:
         removed = [RemoveMessage(id=message.id or "") for message in messages[start:end]]
         messages = messages[:start] + messages[end:]
     results = _missing_results(messages, latest.values.get("messages", []))
-    abridged = _abridge_unanswered(messages, latest) if saved.next and not latest.interrupts else []
-    return {"messages": [*removed, *abridged, *results, question.message(f"{own}{uuid4().hex[:8]}")]}
-
-
-def _abridge_unanswered(messages: list[BaseMessage], latest: Any) -> list[BaseMessage]:
-    """Replacements for the questions and tool results that follow the model's last message."""
-    # A stop leaves an error too, which is stored as its `repr`.
-    errors = (str(task.error) for task in latest.tasks if task.error)
-    has_failed = any(not error.startswith(("Abandoned", "CancelledError")) for error in errors)
-    replacements = []
-    for message in takewhile(lambda it: not isinstance(it, AIMessage), reversed(messages)):
-        if (message.id or "").startswith(_TURN):
-            text, has_failed = FAILED_QUESTION if has_failed else abridge(message.content), False
-        else:
-            text = abridge(message.content) if message.id and isinstance(message, ToolMessage) else None
-        if text:
-            replacements.append(message.model_copy(update={"content": text}))
-    return replacements
+    return {"messages": [*removed, *results, question.message(f"{own}{uuid4().hex[:8]}")]}
 
 
 def _missing_results(messages: list[BaseMessage], latest: list[BaseMessage]) -> list[ToolMessage]:

@@ -38,9 +38,13 @@ class Clock:
         with self._fields.open("r+b") as fields:
             fields.write(struct.pack("=q", 1000 * self._ahead_s))
 
+    def now_s(self) -> float:
+        """Its time, in seconds since 1970."""
+        return time.time() + self._ahead_s
+
     def skip_to_next_minute(self, cluster: LocalCluster) -> None:
         """The cluster takes the jump for the end of an outage."""
-        remaining_s = 60 - int(time.time() + self._ahead_s) % 60
+        remaining_s = 60 - int(self.now_s()) % 60
         if remaining_s <= _OUTAGE_S:
             time.sleep(remaining_s)
             return

@@ -73,8 +73,8 @@ fn run_pages(pages: &[&str], python: &Path, python_path: Option<&Path>) {
     run.envs(python_path.map(|folder| ("PYTHONPATH", folder)));
     let (printed, _) = output_of(run.args(pages).env("AT_ONCE", "2"));
     for page in pages {
-        let passed = format!("ok      {page}");
-        let has_run = printed.lines().any(|line| line.starts_with(&passed));
+        // Two pages run at once, so one's report may come before the end of the other's line.
+        let has_run = printed.contains(&format!("ok      {page}"));
         assert!(has_run, "no example of {page} has run:\n{printed}");
     }
 }

@@ -53,6 +53,10 @@ class BaseAdapter:
         """
         raise NotImplementedError
 
+    async def stored(self, session):
+        """In a job: the messages that the turns have stored."""
+        raise NotImplementedError
+
     async def run(self, session, text, *, customer="", history="", ignore=()):
         """In a workflow or a @durable job: return {"text": the answer, "tokens": the run's total usage}.
 

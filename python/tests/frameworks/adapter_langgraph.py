@@ -56,7 +56,6 @@ class Adapter(BaseAdapter):
         "law_1 history": "a turn is given no history, but continues its thread",
         "law_1 workflow": "the turn is a child job, so other arguments block. See test_langgraph_laws.py",
         "stop workflow": "in memory, a workflow can't run beside its child. See test_langgraph_laws.py",
-        "law_2 has_refused": "a saved error is only text, so refused input stays in the thread",
         "no_delta": "langchain-openai drops a chunk without a delta, along with its finish reason",
         "mcp": "a graph's tools are fixed, in a plain call too",
     }
@@ -88,6 +87,9 @@ class Adapter(BaseAdapter):
 
     def turn(self, session, text, interrupt_id=None):
         return astream_turn(self.graph, config_of(session), text, interrupt_id=interrupt_id)
+
+    async def stored(self, session):
+        return (await self.graph.aget_state(config_of(session))).values["messages"]
 
     async def run(self, session: AsyncSession, text, *, customer="", ignore=()):
         config = {"configurable": {"thread_id": session.id, "customer": customer}}

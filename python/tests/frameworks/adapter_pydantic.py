@@ -19,7 +19,7 @@ from pydantic_ai.providers.openai import OpenAIProvider
 
 from snakepit import current_job
 from snakepit._running import workflow_body
-from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn
+from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn, ui_messages
 from tests.frameworks.adapter import APPROVERS, DEADLINE_S, BaseAdapter
 from tests.frameworks.provider import APIS, KEY
 from tests.support.waiting import WAIT_S
@@ -44,6 +44,7 @@ class Adapter(BaseAdapter):
     accept_option = "require_stream_end=False"
     exempt = {  # noqa: RUF012
         "law_4 workflow": "the job is blocked until the tool is marked; see test_agent_features.py",
+        "law_2 question failure": "a turn that fails before any tool commits nothing, not even its question",
         "law_6 caller": "an approval is a chunk of the AI SDK's protocol; see test_agent_chats.py",
     }
 
@@ -92,6 +93,9 @@ class Adapter(BaseAdapter):
             async for chunk in chunks:
                 if chunk["type"] == "text-delta":
                     yield chunk["delta"]
+
+    async def stored(self, session):
+        return await ui_messages(session)
 
     async def run(self, session, text, *, customer="", history="", ignore=()):
         agent = self.agent(ignore=ignore, event_stream_handler=emit_text if workflow_body.get() else None)

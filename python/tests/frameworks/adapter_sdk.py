@@ -52,6 +52,9 @@ class Adapter(BaseAdapter):
         options = {"interrupt_id": interrupt_id, "require_stream_end": not self.setup.accepts_cut}
         return stream_turn(self.agent, SnakepitSession(session.id), text, **options)
 
+    async def stored(self, session):
+        return await SnakepitSession(session.id).get_items()
+
     async def run(self, session, text, *, customer="", history="", ignore=()):
         options = {"ignore": ignore, "require_stream_end": not self.setup.accepts_cut}
         async with contextlib.AsyncExitStack() as stack:

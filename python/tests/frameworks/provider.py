@@ -80,6 +80,8 @@ class Provider(ThreadingHTTPServer):
         self.scripts = {}
         self.requests = []
         self.faults = {}
+        # A request that contains one of these texts gets its fault, every time.
+        self.refused = {}
         self.hung_up = threading.Event()
         self.numbers = itertools.count(1)
 
@@ -120,6 +122,7 @@ class _Handler(BaseHTTPRequestHandler):
         answer = answer(request) if callable(answer) else answer
         faults = self.server.faults.get(request.name)
         fault = faults.pop(0) if faults else None
+        fault = next((it for content, it in self.server.refused.items() if content in text), fault)
         response = api(body["model"], next(self.server.numbers), answer)
         response.is_at_limit = isinstance(fault, Limit)
         with contextlib.suppress(ConnectionError):

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator
 from typing import Any
 
 import pydantic_ai as ai
 import pytest
+from pydantic_ai.capabilities import ProcessHistory
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 
 from snakepit import AsyncTransaction, current_job, durable, errors, testing
@@ -27,7 +29,7 @@ RESULTS = {
 
 
 @durable(serial=True, retries=1, retry_delay_s=0)
-async def chat(session: AsyncTransaction, request: dict[str, Any]) -> None:
+async def chat(session: AsyncTransaction, request: dict[str, Any], summarizes: bool = False) -> None:
     """The model calls the tools that a question names. The variable `seen` has its last input."""
     stop = ai.CancellationToken()
     seen = ""
@@ -53,10 +55,16 @@ async def chat(session: AsyncTransaction, request: dict[str, Any]) -> None:
     def tool(ctx: ai.RunContext[Any]) -> Any:
         return RESULTS[ctx.tool_name or ""]
 
+    async def summarize(messages: list[ai.ModelMessage]) -> list[ai.ModelMessage]:
+        if len(str(messages)) > 50_000:
+            raise ai.ModelHTTPError(400, "summarizer")
+        return messages
+
     agent = ai.Agent(
         FunctionModel(stream_function=respond),
         tools=[ai.Tool(tool, name=name, requires_approval=name == "pay") for name in RESULTS],
         output_type=[str, ai.DeferredToolRequests],
+        capabilities=[ProcessHistory(summarize)] if summarizes else [],
     )
     async for _ in chat_turn(agent, session, request, cancellation_token=stop):
         pass
@@ -86,7 +94,9 @@ async def test_rejected_input_fails_only_one_turn(before: str, rejected: dict[st
         session = await client.create_session("s")
         for name in ("long", before):
             await client.call("chat", session, request=question(name))
-        with pytest.raises(errors.ToolError, match="ModelHTTPError"):
+        # A result that is older than the turn fails none.
+        fails = pytest.raises(errors.ToolError, match="ModelHTTPError")
+        with contextlib.nullcontext() if "huge" in before else fails:
             await client.call("chat", session, request=rejected)
         for name in "ab":
             await client.call("chat", session, request=question(name))
@@ -94,6 +104,16 @@ async def test_rejected_input_fails_only_one_turn(before: str, rejected: dict[st
             assert all(text in seen for text in (RESULTS["long"], "found", "omitted"))
         assert "omitted" not in str(await session.get("chat"))
         assert "failed" not in str(await ui_messages(session))
+
+
+@in_loop
+async def test_input_that_fails_a_history_processor_fails_only_one_turn() -> None:
+    async with testing.connect_async([chat]) as client:
+        session = await client.create_session("s")
+        with pytest.raises(errors.ToolError, match="summarizer"):
+            await client.call("chat", session, request=question("huge"), summarizes=True)
+        await client.call("chat", session, request=question("a"), summarizes=True)
+        assert "found" in await session.get("seen")
 
 
 @in_loop

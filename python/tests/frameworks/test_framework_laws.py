@@ -101,7 +101,11 @@ class Stage:
         async def in_job(session: AsyncSession, text: str) -> dict:
             return await adapter.run(session, text)
 
-        tools = [turn, in_workflow, in_job, *more_tools, *adapter.tools]
+        @durable(name="stored")
+        async def stored(session: AsyncSession) -> str:
+            return str(await adapter.stored(session))
+
+        tools = [turn, in_workflow, in_job, stored, *more_tools, *adapter.tools]
         self.client = self._stack.enter_context(testing.connect(tools))
         self.session = self.client.create_session("chat-1")
 
@@ -237,56 +241,81 @@ def test_law_2_a_limit_that_leaves_no_answer_is_not_retried(stage, mode):
     assert mode == "workflow" or status.attempt == 1
 
 
-@pytest.mark.parametrize("part", ["question", "result"])
-def test_law_2_what_a_provider_has_refused_does_not_fail_later_turns(stage, part):
-    document = text_of(1, 30_000)
+DOCUMENT = text_of(1, 30_000)
+START, END = DOCUMENT[:100], DOCUMENT[-100:]
+unanswered_parts = pytest.mark.parametrize("part", ["question", "result"])
+
+
+def leave_unanswered(stage, part, fault, api=None):
+    """Run a turn whose request with `DOCUMENT` gets a fault, and end it if it waits."""
 
     async def read() -> str:
         """Read the document."""
-        return document
+        return DOCUMENT
 
-    stage.build(*[[("read", {})]] * (part == "result"), tools=[read])
-    stage.provider.fail(f"lead {int(part == 'result')}", Refuse(400, message="The context is full"))
-    with pytest.raises(errors.ToolError, match="context is full"):
-        stage.start("turn", document if part == "question" else "Read it").result()
-    stage.provider.scripts.clear()
-    for text in (document[::-1], "Thanks"):
-        stage.start("turn", text).result()
-        sent = stage.provider.requests[-1].text
-        assert (document[:100] in sent, document[:10_100] in sent) == (part == "result", False)
-        assert sent.count(document[::-1]) == 1
-
-
-@pytest.mark.parametrize("part", ["question", "result"])
-@pytest.mark.parametrize("end", ["stop", "cancel", "outage", "no_key", "no_credit"])
-def test_law_2_input_stays_whole_unless_its_content_is_refused(stage, part, end):
-    if end != "stop" and stage.kind is adapter_of("pydantic"):
-        pytest.skip("not for this framework: a failed turn commits nothing")
-    document = text_of(1, 30_000)
-
-    async def read() -> str:
-        """Read the document."""
-        return document
-
-    fault = {
-        "stop": Hang(lambda: job.stop()),  # noqa: PLW0108
-        "cancel": Refuse(429, {"retry-after": "3600"}),
-        "outage": Refuse(503),
-        "no_key": Refuse(401),
-        "no_credit": Refuse(400, message="Your credit balance is too low"),
-    }[end]
-    stage.build(*[[("read", {})]] * (part == "result"), lambda _: [], tools=[read])
-    stage.provider.fail(f"lead {int(part == 'result')}", *[fault] * 99)
+    stage.build(*[[("read", {})]] * (part == "result"), lambda _: [], tools=[read, stage.pay], api=api)
+    stage.provider.refused[END] = fault or Hang(lambda: job.stop())  # noqa: PLW0108
     stage.client.pause_jobs()
-    job = stage.session.submit("turn", text=document if part == "question" else "Read it")
+    job = stage.session.submit("turn", text=DOCUMENT if part == "question" else "Read it")
     stage.client.resume_jobs()
     stage.client.run_jobs(advance_s=600)
-    if end == "cancel":
+    if not job.status().has_ended:
         job.cancel()
     stage.provider.scripts.clear()
-    stage.provider.faults.clear()
-    stage.start("turn").result()
-    assert document in stage.provider.requests[-1].text
+    stage.provider.refused.clear()
+    stage.provider.requests.clear()
+
+
+@unanswered_parts
+@pytest.mark.parametrize(
+    "fault",
+    [None, Refuse(429, {"retry-after": "3600"}), Refuse(503), Refuse(400, message="Bad temperature")],
+    ids=["stop", "failure_cancel", "failure_outage", "failure_setting"],
+)
+def test_law_2_unanswered_input_is_kept_and_sent_whole(stage, part, fault):
+    leave_unanswered(stage, part, fault)
+    # This turn tries every version of its request in vain.
+    stage.provider.refused["lead"] = Refuse(400, message="Bad temperature")
+    with pytest.raises(errors.ToolError, match="Bad temperature"):
+        stage.start("turn").result()
+    stage.provider.refused.clear()
+    stage.provider.fail("lead 0", Refuse(503), Cut())
+    stage.provider.requests.clear()
+    assert stage.answer(stage.start("turn", advance_s=60)) == ANSWER
+    assert [DOCUMENT in it.text for it in stage.provider.requests] == [True] * 3
+    assert DOCUMENT in stage.session.submit("stored").result()
+
+
+@unanswered_parts
+@pytest.mark.parametrize("refused", [START, END], ids=["content", "size"])
+def test_law_2_refused_input_is_kept_but_does_not_fail_later_turns(stage, part, refused, api):
+    # After a stop, no error has shown that anything is wrong with the input.
+    leave_unanswered(stage, part, None if part == "question" else Refuse(400), api)
+    stage.provider.refused[refused] = Refuse(403)
+    long_question = text_of(2, 30_000)
+    for text in (long_question, "Thanks"):
+        job = stage.start("turn", text)
+        assert (stage.shown(job, "turn"), job.status().attempt) == (ANSWER, 1)
+        sent = stage.provider.requests[-1].text
+        assert (START in sent, "omitted" in sent, sent.count(long_question)) == (refused == END, True, 1)
+    stored = stage.session.submit("stored").result()
+    assert (DOCUMENT in stored, "omitted" in stored) == (True, False)
+
+
+def test_law_2_a_refused_question_is_never_answered_without_its_text(stage):
+    leave_unanswered(stage, "question", None)
+    stage.provider.refused[END] = Refuse(400, message="Filtered")
+    with pytest.raises(errors.ToolError, match="Filtered"):
+        stage.start("turn", DOCUMENT).result()
+    assert stage.answer(stage.start("turn")) == ANSWER
+
+
+def test_law_2_a_turn_sends_refused_input_only_once(stage):
+    leave_unanswered(stage, "result", Refuse(400))
+    stage.provider.refused[END] = Refuse(400)
+    stage.provider.scripts["lead"] = [pay("ann")]
+    assert (stage.answer(stage.start("turn")), stage.paid) == (ANSWER, ["ann"])
+    assert stage.provider.names == ["lead 0", "lead 0", "lead 1"]
 
 
 # --- 3. A provider's error gets the right wait ---
@@ -295,17 +324,18 @@ def test_law_2_input_stays_whole_unless_its_content_is_refused(stage, part, end)
 @every_mode
 def test_law_3_retry_after_is_honoured_without_using_retries(stage, mode, api):
     stage.build(pay("ann"), api=api)
-    headers = [{"Retry-After": "100"}, {"retry-after-ms": "100000"}] * 3
+    # LangGraph's nodes sit out shorter pauses; see test_langgraph_laws.py.
+    headers = [{"Retry-After": "400"}, {"retry-after-ms": "400000"}] * 3
     statuses = (408, 409, 429, 500, 503, 529)
     stage.provider.fail(
         "lead 1", *(Refuse(*it, f"No room for {KEY}") for it in zip(statuses, headers, strict=True))
     )
-    job = stage.start(mode, advance_s=50)
+    job = stage.start(mode, advance_s=200)
     for count in range(1, len(statuses) + 1):
         assert stage.provider.names == ["lead 0", *["lead 1"] * count]
         assert "No room for" in stage.reasons()
         assert KEY not in stage.reasons()
-        stage.client.run_jobs(advance_s=100)
+        stage.client.run_jobs(advance_s=400)
     assert (stage.answer(job), stage.paid) == (ANSWER, ["ann"])
     assert mode == "job" or stage.shown(job, mode) == ANSWER
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from langchain.agents import create_agent
+from langchain.agents.middleware import ModelFallbackMiddleware
 from langchain_core.prompts import ChatPromptTemplate
 from langchain_core.tools import tool as as_tool
 from langgraph.func import task
@@ -28,8 +29,10 @@ from snakepit import (
     until_stopped,
     workflow,
 )
+from snakepit._client._scope import CLUSTER_SCOPE
+from snakepit._proto.session_v1_pb2 import GetJobRequest
+from snakepit._transport import _methods
 from snakepit.integrations.langgraph import (
-    SnakepitModel,
     SnakepitSaver,
     astream_turn,
     run_turn,
@@ -40,9 +43,11 @@ from tests.frameworks.adapter_langgraph import chat_model, config_of, react
 from tests.frameworks.provider import ANSWER, APIS, Cut, Hang, Limit, Provider, Refuse
 from tests.jobs.nodes import running
 from tests.support.real_nodes import needs_nodes
-from tests.support.waiting import FOREVER_MS, WAIT_S
+from tests.support.waiting import FOREVER_MS, WAIT_S, wait_until
 
 BUSY = Refuse(429, {"Retry-After": "20"})
+BUSY_FOR_LONG = Refuse(429, {"Retry-After": "400"})
+WAITS = "waits for the model provider, which answered 429: Busy"
 sync_and_async = pytest.mark.parametrize("tool", ["invoke", "turn"])
 
 
@@ -78,6 +83,16 @@ def serving(graph, *more, **options):
         yield client, client.create_session("chat")
 
 
+def step_names(job):
+    name, _, session_id = job.id.partition("@")
+    request = GetJobRequest(session_id=session_id, name=name, with_history=True, with_steps=True)
+
+    def read():
+        return (yield CLUSTER_SCOPE.call(_methods.GET_JOB, request, lambda it: it))
+
+    return [it.name for it in job._checked_sender().run(read()).steps]
+
+
 def sync_react(model, tools, **node_options):
     def ask(state):
         return {"messages": [model.invoke(state["messages"])]}
@@ -108,21 +123,6 @@ def test_a_breakpoint_is_refused_because_a_retry_would_pass_it(provider, tool):
     with serving(graph, retries=2) as (_, session), pytest.raises(errors.ToolError, match=r"interrupt\(\)"):
         session.submit(tool, content="Go").result()
     assert not provider.requests
-
-
-def test_a_wrapped_model_keeps_the_structured_output_of_its_provider(provider):
-    @dataclass
-    class Dose:
-        tablets: int
-
-    provider.scripts["lead"] = ['{"tablets": 2}']
-    provider.fail("lead 0", BUSY)
-    model = SnakepitModel(chat_model("chat", provider.url, profile={"structured_output": True}))
-    with serving(create_agent(model, response_format=Dose, checkpointer=SnakepitSaver())) as (_, session):
-        job = session.submit("turn", content="Go")
-        assert (job.result(), job.status().attempt) == ('{"tablets": 2}', 1)
-    assert not provider.requests[-1].tools
-    assert (ChatPromptTemplate([("user", "Go")]) | model.with_config(tags=["chain"])).invoke({}).text
 
 
 # --- 1. A stored answer is replayed only for the request that got it ---
@@ -184,7 +184,7 @@ def test_a_workflow_that_replays_a_turn_for_another_customer_is_blocked(provider
         session.submit("reply")
         client.run_jobs()
         customers.append("bob")
-        with pytest.raises(errors.Refused, match="blocked"):
+        with pytest.raises(errors.Refused, match=r"blocked.*other arguments"):
             client.run_jobs(advance_s=61)
     assert provider.names == ["lead 0"]
 
@@ -240,12 +240,26 @@ def test_a_cut_stream_fails_without_astream_turn_too(provider):
         assert (job.result(), provider.names) == (ANSWER, ["lead 0"] * 2)
 
 
+@sync_and_async
+def test_a_refused_file_in_a_prompt_template_does_not_fail_later_turns(provider, tool):
+    prompt = ChatPromptTemplate([("system", "Help"), ("placeholder", "{messages}"), ("user", "Be brief")])
+    chain = prompt | chat_model("chat", provider.url)
+    image = {"type": "image_url", "image_url": {"url": "data:image/png;base64,YnJva2Vu"}}
+    provider.refused["YnJva2Vu"] = Refuse(400, message="Invalid image")
+    graph = react(lambda state: {"messages": [chain.invoke(state)]}, []).compile(SnakepitSaver())
+    with serving(graph) as (_, session):
+        with pytest.raises(errors.ToolError, match="Invalid image"):
+            session.submit(tool, content=[{"type": "text", "text": "Look at this"}, image]).result()
+        assert session.submit(tool, content="Go").result() == ANSWER
+    assert "Look at this" in provider.requests[-1].text
+
+
 # --- 3. A provider's error gets the right wait ---
 
 
 @pytest.mark.parametrize("method", ["invoke", "ainvoke", "stream", "astream"])
-def test_a_wrapped_model_waits_inside_its_node(provider, method):
-    model, runs = SnakepitModel(chat_model("chat", provider.url)).bind_tools([]), []
+def test_a_model_waits_inside_its_node(provider, method):
+    model, runs = chat_model("chat", provider.url).bind_tools([]), []
 
     def ask(state):
         runs.append(method)
@@ -261,14 +275,16 @@ def test_a_wrapped_model_waits_inside_its_node(provider, method):
     provider.fail("lead 0", *[BUSY] * 10)
     graph = react(ask_async if method.startswith("a") else ask, []).compile(SnakepitSaver())
     with serving(graph) as (_, session):
-        assert session.submit("turn", content="Go").result() == ANSWER
+        job = session.submit("turn", content="Go")
+        assert job.result() == ANSWER
+        assert step_names(job) == [WAITS]
     assert (len(runs), len(provider.requests)) == (1, 11)
 
 
 @pytest.mark.parametrize(("options", "requests"), [({}, 16), ({"idle_timeout_s": 100}, 3)])
 def test_a_long_wait_suspends_the_job(provider, options, requests):
     provider.fail("lead 0", *[BUSY] * requests)
-    graph = create_agent(SnakepitModel(chat_model("chat", provider.url)), checkpointer=SnakepitSaver())
+    graph = sync_react(chat_model("chat", provider.url), [])
     with serving(graph, **options) as (client, session):
         job = session.submit("turn", content="Go")
         client.run_jobs()
@@ -278,7 +294,7 @@ def test_a_long_wait_suspends_the_job(provider, options, requests):
 
 
 @sync_and_async
-@pytest.mark.parametrize("case", ["step", "task", "wrapped", "fallback"])
+@pytest.mark.parametrize("case", ["step", "task", "plain", "fallback", "sub-agent"])
 def test_a_node_can_keep_a_wait_from_repeating_its_tool(provider, tool, case):
     paid, model = [], chat_model("chat", provider.url)
 
@@ -292,10 +308,12 @@ def test_a_node_can_keep_a_wait_from_repeating_its_tool(provider, tool, case):
 
     def ask(state):
         {"task": lambda: task(pay_ann)().result(), "step": step(pay_ann)}.get(case, pay_ann)()
-        models = {"wrapped": SnakepitModel(model), "fallback": model.with_fallbacks([model])}
-        return {"messages": [models.get(case, model).invoke(state["messages"])]}
+        if case == "sub-agent":
+            return create_agent(model).invoke(state)
+        runnable = model.with_fallbacks([model]) if case == "fallback" else model
+        return {"messages": [runnable.invoke(state["messages"])]}
 
-    provider.fail("lead 0", BUSY)
+    provider.fail("lead 0", *[BUSY_FOR_LONG if case in ("step", "task") else BUSY] * 2)
     with serving(react(ask, []).compile(SnakepitSaver()), retries=2) as (client, session):
         job = session.submit(tool, content="Go")
         client.run_jobs(advance_s=7200)
@@ -304,7 +322,7 @@ def test_a_node_can_keep_a_wait_from_repeating_its_tool(provider, tool, case):
 
 
 @sync_and_async
-def test_a_plain_model_in_create_agent_waits_without_repeating_a_tool(provider, tool):
+def test_create_agent_waits_without_a_slot_and_repeats_no_tool(provider, tool):
     paid = []
 
     def pay(to: str) -> None:
@@ -317,6 +335,8 @@ def test_a_plain_model_in_create_agent_waits_without_repeating_a_tool(provider, 
     graph = create_agent(chat_model("chat", provider.url), [pay], checkpointer=SnakepitSaver())
     with serving(graph) as (client, session):
         job = session.submit(tool, content="Go")
+        client.run_jobs()
+        assert "429: Busy" in job.status().reason
         client.run_jobs(advance_s=60)
         assert (job.result(), sorted(paid)) == (ANSWER, ["ann", "bob", "cy"])
 
@@ -341,19 +361,42 @@ def test_a_graph_without_a_checkpointer_waits_unless_its_caller_catches_the_erro
         return "busy"
 
     provider.scripts["lead"] = [[("pay", {})]]
-    provider.fail("lead 1", BUSY)
+    provider.fail("lead 1", BUSY_FOR_LONG)
     with testing.connect([unsaved]) as client:
         job = client.submit("unsaved")
-        client.run_jobs(advance_s=60)
+        client.run_jobs(advance_s=600)
         assert (job.result(), paid) == ("busy" if is_caught else ANSWER, ["ann"])
 
 
-def test_a_fallback_takes_over_without_a_wait(provider):
+@pytest.mark.parametrize("kind", ["with_fallbacks", "middleware", "own"])
+def test_a_fallback_takes_over_without_a_wait(provider, kind):
     first, second = (chat_model("chat", provider.url, name) for name in ("lead", "spare"))
+
+    async def ask(state, config):
+        if kind == "middleware":
+            return await create_agent(first, middleware=[ModelFallbackMiddleware(second)]).ainvoke(state)
+        if kind == "with_fallbacks":
+            return {"messages": [await first.with_fallbacks([second]).ainvoke(state["messages"], config)]}
+        try:
+            return {"messages": [await first.ainvoke(state["messages"], {"tags": ["nowait"]})]}
+        except RateLimitError:
+            return {"messages": [await second.ainvoke(state["messages"])]}
+
     provider.fail("lead 0", BUSY)
-    with serving(sync_react(SnakepitModel(first.with_fallbacks([second])), [])) as (_, session):
+    with serving(react(ask, []).compile(SnakepitSaver())) as (_, session):
         assert session.submit("turn", content="Go").result() == ANSWER
     assert provider.names == ["lead 0", "spare 0"]
+
+
+def test_a_sync_request_does_not_pause_the_event_loop(provider):
+    async def ask(state):
+        return {"messages": [chat_model("chat", provider.url).invoke(state["messages"])]}
+
+    provider.fail("lead 0", BUSY)
+    with serving(react(ask, []).compile(SnakepitSaver())) as (client, session):
+        job = session.submit("turn", content="Go")
+        client.run_jobs()
+        assert "429: Busy" in job.status().reason
 
 
 # --- 4. A finished tool isn't repeated ---
@@ -437,6 +480,20 @@ def test_a_stop_ends_a_request_that_is_not_streamed(provider, api):
         assert provider.names == ["lead 0"]
         session.submit("invoke", content="Again").result()
     assert '"Go"' in provider.requests[-1].text
+
+
+@needs_nodes
+@pytest.mark.parametrize("tool", ["sync_stream", "async_turn"])
+def test_a_waiting_request_shows_its_answer_and_ends_at_a_stop(nodes, provider, tool):
+    provider.refused["Go"] = Refuse(429, {"Retry-After": "290", "x-should-retry": "false"})
+    job = nodes.client.create_session(uuid.uuid4().hex).submit(tool, url=provider.url)
+    wait_until(lambda: WAITS in step_names(job))
+    job.stop()
+    assert ("".join(job.stream()), job.status().state, provider.names) == (
+        "",
+        "succeeded",
+        ["lead 0", "spare 0"],
+    )
 
 
 @needs_nodes

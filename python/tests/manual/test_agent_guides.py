@@ -20,7 +20,6 @@ from langgraph.types import interrupt
 from pydantic_ai.models.test import TestModel
 
 from snakepit import errors, testing
-from snakepit.integrations.langgraph import SnakepitModel
 from tests.manual.examples import ROOT, Block, examples_of, read
 from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
@@ -180,7 +179,7 @@ def test_langgraph_streams_and_asks(examples, offline, connect):
             return await super().ainvoke(messages, *rest, **options)
 
     client, guide = connect(*examples)
-    guide.model = SnakepitModel(Asking(messages=iter(["Hello there", "Refunded"])))
+    guide.model = Asking(messages=iter(["Hello there", "Refunded"]))
     session = client.create_session("sealed:s", subject="ann")
     assert list(client.stream("turn", session, content="Hi")) == ["Hello", " ", "there"]
     job = session.submit("support", text="Refund")

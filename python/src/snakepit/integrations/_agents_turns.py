@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 import itertools
 import json
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
@@ -17,16 +17,15 @@ from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import until_stopped
 from snakepit.errors import Invalid, SnakepitError
 from snakepit.integrations._approvals import pause
-from snakepit.integrations._job_turn import INTERRUPTED, abridge, is_stopped, remainder, turn_key
+from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
 from snakepit.integrations._openai_agents import watcher
 from snakepit.integrations._openai_agents.runner import describe, judging_errors
 from snakepit.integrations._openai_agents.runs import Run, Settings
-from snakepit.integrations._providers import refuses_content
 from snakepit.integrations._run_inputs import digest
+from snakepit.integrations._unanswered import OMISSION, Abridger, Role, unanswered
 from snakepit.worker._jobs._steps import step
 
 _REJECTED: Final = "Tool execution was not approved."
-_REFUSED_QUESTION: Final = "[This message is omitted, because it was refused.]"
 
 
 async def stream_turn(
@@ -52,8 +51,7 @@ async def stream_turn(
     The job waits for a busy provider without using retries. A stream without an end marker fails the attempt,
     unless you pass ``require_stream_end=False``.
 
-    If the provider refuses a request's content, or an input guardrail trips, later turns send a note instead
-    of the unanswered question, and abridge unanswered tool results. The session keeps the originals.
+    If an input guardrail trips, later turns send a note instead of that question. The session keeps it.
     """
     key = turn_key()
     waiting: list[int] = []
@@ -67,6 +65,7 @@ async def stream_turn(
         return
     settings = Settings(require_stream_end=require_stream_end, is_turn=True)
     run = Run(settings=settings, is_recorded=False, on_sub_agent=turn.keep_call)
+    run.abridger = _Items(turn.items[0] if turn.items else question)
     if interrupt_id is not None:
         run.approved_id = await turn.decide(int(interrupt_id.rpartition("/")[2]), is_approved=content is True)
     run.resumed_calls = await turn.resume_calls(waiting)
@@ -76,9 +75,10 @@ async def stream_turn(
             async for delta in deltas:
                 shown += delta
                 yield delta
-    except Exception as error:
-        if isinstance(error, InputGuardrailTripwireTriggered) or refuses_content(error):
-            await turn.note_refusal()
+    except InputGuardrailTripwireTriggered:
+        if len(turn.items) == 1:
+            with suppress(SnakepitError):
+                await session._connection.run(session._block_question(key, _digest(key, turn.items[0])))
         raise
     if is_stopped():
         await turn.add_items(turn.round if turn.items else [question])
@@ -146,28 +146,15 @@ class _Turn:
         return getattr(self._session, name)
 
     async def get_items(self, limit: int | None = None) -> list[Any]:
-        """The history for the model, without the refused input of earlier turns."""
+        """The history for the model, without the unanswered questions that a guardrail has blocked."""
         items: list[Any] = await self._session.get_items(limit)
-        is_unanswered, refused = not self.items, None
-        for item in reversed(items):
-            is_user = item.get("role") == "user"
-            is_unanswered = is_unanswered and _is_input(item)
-            if is_unanswered and refused is None:
-                refused = await self._session._connection.run(self._session._refused_inputs())
-            if is_unanswered and refused and _input_digest(item) in refused:
-                if is_user:
-                    item["content"] = _REFUSED_QUESTION
-                else:
-                    item["output"] = abridge(item["output"]) or item["output"]
-            is_unanswered |= is_user
+        roles: list[Role] = [*map(_role, items), None if self.items else "question"]
+        if questions := [items[index] for index in unanswered(roles) if roles[index] == "question"]:
+            blocked = await self._session._connection.run(self._session._blocked_questions())
+            for question in questions:
+                if any(_digest(key, question) == stored for key, stored in blocked):
+                    question["content"] = OMISSION
         return items
-
-    async def note_refusal(self) -> None:
-        """Record the input that follows the last response. With an open call, a sub-agent was refused."""
-        digests = [_input_digest(it) for it in itertools.takewhile(_is_input, reversed(self.items))]
-        if digests and not _open_calls(self.items):
-            with suppress(SnakepitError):
-                await self._session._connection.run(self._session._note_refusal(digests))
 
     async def add_items(self, items: list[Any]) -> None:
         """Save the items that the current round hasn't saved yet."""
@@ -293,12 +280,35 @@ class _Turn:
         return hooks
 
 
-def _is_input(item: Any) -> bool:
-    return bool(item.get("role") == "user" or item.get("type") == "function_call_output")
+class _Items(Abridger[Any]):
+    """The input of a turn's requests. A filter may add messages after the turn's question."""
+
+    def __init__(self, question: Any) -> None:
+        self._content = question.get("content")
+
+    def find(self, items: Sequence[Any]) -> dict[int, Any]:
+        ends = (index + 1 for index, it in enumerate(items) if it.get("content") == self._content)
+        found = unanswered(map(_role, items[: max(ends, default=0)]))
+        return {index: items[index][_content_field(items[index])] for index in found}
+
+    def replace(self, item: Any, text: str) -> Any:
+        return item | {_content_field(item): text}
 
 
-def _input_digest(item: Any) -> str:
-    return digest(json.dumps(item.get("content", item.get("output")), sort_keys=True, default=str))
+def _role(item: Any) -> Role:
+    if item.get("type") == "function_call_output":
+        return "input"
+    if item.get("role") == "user":
+        return "question"
+    return None if item.get("role") in ("system", "developer") else "answer"
+
+
+def _content_field(item: Any) -> str:
+    return "output" if "output" in item else "content"
+
+
+def _digest(salt: str, question: Any) -> str:
+    return digest((salt, json.dumps(question.get("content"), sort_keys=True, default=str)))
 
 
 def _key(item: Any) -> tuple[Any, Any]:

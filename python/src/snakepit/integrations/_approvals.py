@@ -40,6 +40,8 @@ async def run_turn(
     `tool` is a serial generator with an `AsyncTransaction`, and passes its parameters `content` and
     `interrupt_id` on to its framework's turn. It also gets `arguments`. Each answer resumes the turn in a new
     child job, and a stop of the workflow stops the running one. The other options are those of `Session.ask`.
+
+    As with any `submit`, a replay with another `content` or other `arguments` blocks the workflow.
     """
     require_workflow("run_turn")
     if callable(tool) and not is_atomic(tool):

@@ -1,12 +1,9 @@
-"""Checks the requests of LangChain's chat models in jobs, and waits for a busy provider."""
+"""Checks the requests of LangChain's chat models in jobs."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import inspect
-import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, cast
@@ -14,19 +11,16 @@ from uuid import UUID
 
 from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.language_models import BaseChatModel
-from langchain_core.runnables import Runnable, RunnableConfig
 from langchain_core.tracers.context import register_configure_hook
 
 from snakepit._running import StopRequest, current
 from snakepit._tools._durable import mark_final
 from snakepit._tools._hang_up import Abandoned, hang_up_on_stop, stop_scope
-from snakepit._tools._until_stopped import close, close_async
-from snakepit.integrations._providers import IncompleteStream, check_finish_reason, classify, plan_retry
-from snakepit.worker._jobs._provider_waits import ProviderBusy, pause_ms
+from snakepit.integrations._providers import IncompleteStream, check_finish_reason, plan_retry
+from snakepit.worker._jobs._provider_waits import ProviderBusy
 
 # Their APIs end every stream with a marker. LangChain doesn't require it behind a gateway, or before 1.9.3.
 _PROVIDERS: Final = ("anthropic", "azure", "openai")
-_POLL_S: Final = 0.1
 
 
 @dataclass(slots=True)
@@ -39,11 +33,7 @@ class _Request:
 
 
 class RequestGuard(BaseCallbackHandler):
-    """Fails a stream that lacks its end, classifies a provider's errors, and ends requests on a stop.
-
-    A callback can't send a request again. So the whole job waits for a busy provider, and then starts its
-    unfinished nodes again.
-    """
+    """Fails a stream that lacks its end, classifies a provider's errors, and ends requests on a stop."""
 
     raise_error = True
     run_inline = True
@@ -154,129 +144,3 @@ def _check_end(message: Any, *, needs_end: bool) -> object:
     if needs_end and not reason and found.get("status") not in ("completed", "incomplete"):
         raise IncompleteStream("create the model with require_finish_signal=False")
     return reason or found.get("status")
-
-
-class SnakepitModel(Runnable[Any, Any]):
-    """Wraps a chat model, so that a job waits for a busy provider at the request, and its node carries on.
-
-    Without it, a job that has to wait is suspended, and then starts its unfinished nodes again. That also
-    happens once a request would wait for more than `wait_s_max` in total, or for half of the job's timeout or
-    idle timeout. Until then, the job keeps its slot. Outside a job, nothing waits.
-
-    `bind_tools` and similar methods return a wrapped model. To use fallbacks, wrap the model that has them.
-    """
-
-    def __init__(self, model: Runnable[Any, Any], *, wait_s_max: float = 300) -> None:
-        self._model = model
-        self._wait_s_max = wait_s_max
-
-    @property  # type: ignore[misc]
-    def __class__(self) -> type:
-        # `create_agent` and its middleware treat anything but a chat model differently.
-        model = vars(self).get("_model")
-        return model.__class__ if isinstance(model, BaseChatModel) else type(self)
-
-    def __getattr__(self, name: str) -> Any:
-        if name == "_model":
-            raise AttributeError(name)
-        member = getattr(self._model, name)
-
-        def method(*positional: Any, **named: Any) -> Any:
-            result = member(*positional, **named)
-            return (
-                SnakepitModel(result, wait_s_max=self._wait_s_max) if isinstance(result, Runnable) else result
-            )
-
-        return method if inspect.isroutine(member) else member
-
-    def invoke(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> Any:  # noqa: A002
-        """Send a request, and return the whole response."""
-        waits = _Waits(self._wait_s_max)
-        while True:
-            with waits:
-                return self._model.invoke(input, config, **options)
-            waits.sleep()
-
-    async def ainvoke(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> Any:  # noqa: A002
-        """See `invoke`."""
-        waits = _Waits(self._wait_s_max)
-        while True:
-            with waits:
-                return await self._model.ainvoke(input, config, **options)
-            await asyncio.sleep(waits.pause_s)
-
-    def stream(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> Iterator[Any]:  # noqa: A002
-        """Send a request, and yield the chunks of its response. After the first one, an error is raised."""
-        waits = _Waits(self._wait_s_max)
-        while True:
-            with waits, contextlib.ExitStack() as stack:
-                chunks = self._model.stream(input, config, **options)
-                stack.callback(close, chunks)
-                for chunk in chunks:
-                    waits.is_over = True
-                    yield chunk
-                return
-            waits.sleep()
-
-    async def astream(
-        self,
-        input: Any,  # noqa: A002
-        config: RunnableConfig | None = None,
-        **options: Any,
-    ) -> AsyncIterator[Any]:
-        """See `stream`."""
-        waits = _Waits(self._wait_s_max)
-        while True:
-            chunks = self._model.astream(input, config, **options)
-            with waits:
-                try:
-                    async for chunk in chunks:
-                        waits.is_over = True
-                        yield chunk
-                finally:
-                    await close_async(chunks)
-                return
-            await asyncio.sleep(waits.pause_s)
-
-
-class _Waits:
-    """The waits of one request. As a context manager, it swallows an error if another try should follow."""
-
-    def __init__(self, wait_s_max: float) -> None:
-        self.is_over = False
-        self.pause_s = 0.0
-        call: Any = current.get()
-        self._call = call
-        self._tries = 0
-        self._left_s = wait_s_max
-        if call is not None:
-            limits = call.entry.idle_timeout_s, call.deadline and call.deadline - time.monotonic()
-            self._left_s = min([wait_s_max, *(limit / 2 for limit in limits if limit)])
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, _: object, error: BaseException | None, __: object) -> bool:
-        call = self._call
-        if error is None or self.is_over or call is None or call.job is None or self._has_ended():
-            return False
-        if (verdict := classify(error)) is None or verdict.action != "wait":
-            return False
-        asked_ms = None if verdict.after_s is None else int(verdict.after_s * 1000)
-        pause_s = pause_ms(asked_ms, 1000, self._tries) / 1000
-        self._tries += 1
-        self._left_s -= pause_s
-        self.pause_s = 0 if call.steps.skips_backoff else pause_s
-        return self._left_s >= 0
-
-    def sleep(self) -> None:
-        """Nothing cancels a thread, so it watches for the end of its attempt."""
-        due = time.monotonic() + self.pause_s
-        while (left_s := due - time.monotonic()) > 0 and not self._has_ended():
-            time.sleep(min(_POLL_S, left_s))
-        if self._has_ended():
-            raise ProviderBusy(self.pause_s)
-
-    def _has_ended(self) -> bool:
-        call = self._call
-        return bool(call.stop_reason or call.requested_stop or call.stop_request.is_set)

@@ -58,10 +58,6 @@ _EXHAUSTED: Final = {
     "project_spend_limit_exceeded",
     "usage_limit_reached",
 }
-# Some providers report a problem with the account as a bad request.
-_ACCOUNT: Final = re.compile(
-    r"quota|billing|credit|balance|(spend|usage|rate).limit|api.?key|credential|authenticat", re.IGNORECASE
-)
 # An ordinary rate limit has the same code, but its request is smaller than the limit.
 _SIZES: Final = re.compile(r"\bLimit:? (\d{1,15}),(?: Used:? \d+,)? Requested:? (\d{1,15})\b")
 _MESSAGE_CHARS_MAX: Final = 400
@@ -129,13 +125,6 @@ def classify(error: BaseException) -> Verdict | None:
         message = message.replace(key, HIDDEN)
     message = " ".join(scrub_job_error(message).split())[:_MESSAGE_CHARS_MAX]
     return Verdict("wait", after_s, status, message)
-
-
-def refuses_content(error: BaseException) -> bool:
-    """Whether a provider has refused a request for its content, and so would refuse that content again."""
-    status, labels, message = _describe(error)
-    is_about_account = _ACCOUNT.search(" ".join([*labels, message]))
-    return classify(error) is not None and status in (400, 413, 422) and not is_about_account
 
 
 def plan_retry(error: BaseException) -> None:

@@ -28,6 +28,7 @@ from snakepit._tools._durable import RetryLater, current_job, mark_final
 from snakepit._tools._until_stopped import until_stopped
 from snakepit.errors import Invalid
 from snakepit.integrations._approvals import pause
+from snakepit.integrations._chat_models import TURN
 from snakepit.integrations._interrupts import aresume_input, resume_input
 from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
 from snakepit.integrations._model_requests import RequestGuard
@@ -35,8 +36,6 @@ from snakepit.integrations._providers import planning_retries
 from snakepit.integrations._run_inputs import RunInputs
 from snakepit.integrations._tool_calls import split_tool_nodes
 
-# The id of a question begins with this, and then has the idempotency key of its job.
-_TURN: Final = "turn:"
 _INPUTS: Final = "snakepit_inputs"
 # For each attempt: the digests with which it has first used each question.
 _seen: Final[WeakKeyDictionary[object, dict[object, dict[str, str]]]] = WeakKeyDictionary()
@@ -54,7 +53,7 @@ def turn_input(
 
     If an earlier attempt of the current job has already added the message, this is None, which resumes the
     graph. Otherwise, it has the message, after an error result for each tool call that an interrupted turn
-    has left unanswered. The input of a failed turn stays in the thread, even if the provider has refused it.
+    has left unanswered. The input of a failed turn stays in the thread.
 
     Each job runs one turn of a thread, so a second, different turn blocks the job. Unless the tool is
     serial, so does a retry with another `content` or `configurable`. To resume the job, pass the parts that
@@ -265,7 +264,7 @@ class _Answer(RequestGuard):
         self.is_paused |= isinstance(state, dict) and "__interrupt__" in state
         messages = state.get("messages", []) if isinstance(state, dict) else getattr(state, "messages", [])
         ids = [getattr(message, "id", None) or "" for message in messages]
-        questions = [index for index, name in enumerate(ids) if name.startswith(_TURN)]
+        questions = [index for index, name in enumerate(ids) if name.startswith(TURN)]
         if not questions and namespace not in self._messages:
             return ""
         self._known.update(ids[: max(questions, default=0)])
@@ -297,8 +296,8 @@ class _Answer(RequestGuard):
 def _input(latest: Any, saved: Any, question: _Question) -> Any:
     """`latest` includes the writes of an unfinished step. A new input drops them, and starts from `saved`."""
     messages: list[BaseMessage] = saved.values.get("messages", [])
-    own = f"{_TURN}{turn_key()}/"
-    questions = [index for index, message in enumerate(messages) if (message.id or "").startswith(_TURN)]
+    own = f"{TURN}{turn_key()}/"
+    questions = [index for index, message in enumerate(messages) if (message.id or "").startswith(TURN)]
     start = next((index for index in questions if (messages[index].id or "").startswith(own)), None)
     removed: list[BaseMessage] = []
     if start is not None:

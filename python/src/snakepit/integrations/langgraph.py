@@ -28,6 +28,7 @@ with needs_extra("langgraph"):
     from langgraph.store.base import BaseStore, Op, Result
 
 from snakepit.integrations._approvals import run_turn
+from snakepit.integrations._chat_models import wrap_chat_models
 from snakepit.integrations._checkpoints import delta, records, rewrite
 from snakepit.integrations._checkpoints.listing import Listing
 from snakepit.integrations._checkpoints.lists import Entry, Lists
@@ -35,7 +36,6 @@ from snakepit.integrations._checkpoints.records import Query
 from snakepit.integrations._checkpoints.serializer import Serializer
 from snakepit.integrations._checkpoints.threads import Threads, while_in_use
 from snakepit.integrations._memories import Memories
-from snakepit.integrations._model_requests import SnakepitModel
 from snakepit.integrations._turns import astream_turn, aturn_input, turn_input
 
 if TYPE_CHECKING:
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from langgraph.checkpoint.base import DeltaChannelHistory
 
 __all__ = [
-    "SnakepitModel",
     "SnakepitSaver",
     "SnakepitStore",
     "astream_turn",
@@ -51,6 +50,8 @@ __all__ = [
     "run_turn",
     "turn_input",
 ]
+
+wrap_chat_models()
 
 
 class _Clients:

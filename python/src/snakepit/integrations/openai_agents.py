@@ -49,8 +49,8 @@ _ITEMS: Final = "items"
 _HAS_PARTS: Final = "has_parts"
 # For each turn of `stream_turn`: its key, and the position of its first entry in the items.
 _TURNS: Final = "turns"
-# Digests of the questions and tool results that a provider or an input guardrail has refused.
-_REFUSED: Final = "refused_inputs"
+# For each question that an input guardrail has blocked: its turn's key, and a digest that is salted with it.
+_BLOCKED: Final = "blocked_questions"
 
 
 class SnakepitSession:
@@ -137,11 +137,11 @@ class SnakepitSession:
         key, start = ((yield from read_list(scope, _TURNS, 0)) or [("", 0)])[-1]
         return key, (yield from _parts.read(scope, (yield from read_list(scope, _ITEMS, start))))
 
-    def _note_refusal(self, digests: list[str]) -> Steps[None]:
-        yield Commit((yield from locate_for_write(self._scope))).extend(_REFUSED, digests).call()
+    def _block_question(self, key: str, digest: str) -> Steps[None]:
+        yield Commit((yield from locate_for_write(self._scope))).extend(_BLOCKED, [[key, digest]]).call()
 
-    def _refused_inputs(self) -> Steps[list[Any]]:
-        return (yield from read_list((yield from locate(self._scope)), _REFUSED, 0))
+    def _blocked_questions(self) -> Steps[list[Any]]:
+        return (yield from read_list((yield from locate(self._scope)), _BLOCKED, 0))
 
     def _last(self, count: int) -> Steps[list[Any]]:
         scope = yield from locate(self._scope)

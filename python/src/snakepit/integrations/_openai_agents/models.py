@@ -25,6 +25,8 @@ from snakepit.integrations._providers import (
 
 _DECISION: Final = ("checkpoint_reason", "end_turn")
 _DETAILS: Final = ("request_id", "raw_usage", *_DECISION)
+# The Responses API can refuse a request after these events.
+_OPENING: Final = ("response.created", "response.in_progress")
 _ACCEPT: Final = "pass require_stream_end=False to SnakepitRunner or stream_turn"
 
 
@@ -95,9 +97,20 @@ class _Request:
             calls, run.resumed_calls = run.resumed_calls, []
             yield _completion(ModelResponse(_as_output(calls), Usage(), None))
         elif not run.is_recorded:
-            async with contextlib.aclosing(self._stream()) as events:
-                async for event in events:
-                    yield event
+            items, has_output = self._input(), False
+            while True:
+                if run.abridger is not None:
+                    self._set_input(run.abridger.apply(items))
+                try:
+                    async with contextlib.aclosing(self._stream()) as events:
+                        async for event in events:
+                            has_output |= event.type not in _OPENING
+                            yield event
+                except Exception as error:
+                    if has_output or not (run.abridger and run.abridger.shorten_after(error, items)):
+                        raise
+                else:
+                    return
         else:
             live: asyncio.Queue[Any] = asyncio.Queue()
 
@@ -133,7 +146,7 @@ class _Request:
         if run.parent is not None and run.parent.run.on_sub_agent is not None:
             await run.parent.run.on_sub_agent(run.parent.id)
         # The messages are no key: if one differed, the model would answer again, with new tool call ids.
-        items = self._named["input"] if "input" in self._named else self._positional[1]
+        items = self._input()
         last_call = items[-1].get("call_id") if items and isinstance(items, list) else None
         key = [run.agent_name, run.prompt, run.parent and run.parent.id, last_call]
         [stored] = await record("model", key, request, "interrupt")
@@ -142,6 +155,15 @@ class _Request:
         details = {name: stored[name] for name in _DETAILS if name in stored}
         usage = deserialize_usage(stored["usage"])
         return ModelResponse(_as_output(stored["output"]), usage, stored["response_id"], **details)
+
+    def _input(self) -> Any:
+        return self._named["input"] if "input" in self._named else self._positional[1]
+
+    def _set_input(self, items: list[Any]) -> None:
+        if "input" in self._named:
+            self._named["input"] = items
+        else:
+            self._positional = (self._positional[0], items, *self._positional[2:])
 
     async def _collect(self, on_event: Callable[[Any], None]) -> ModelResponse:
         done = []

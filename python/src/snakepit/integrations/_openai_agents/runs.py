@@ -12,6 +12,7 @@ from snakepit._running import workflow_body
 from snakepit.integrations._agent_steps import as_step
 from snakepit.integrations._result_parts import Parts
 from snakepit.integrations._run_inputs import RunInputs
+from snakepit.integrations._unanswered import Abridger
 from snakepit.worker._jobs._steps import step
 from snakepit.worker._workflows._stop_scopes import current_scope
 
@@ -54,6 +55,8 @@ class Run:
     approved_id: str = ""
     # In a chat turn: called with the id of a tool call before its sub-agent begins.
     on_sub_agent: Callable[[str], Awaitable[None]] | None = None
+    # In a chat turn: shortens a request that the provider has refused.
+    abridger: Abridger[Any] | None = None
     # One future for each of its tool calls that is still running.
     running: set[asyncio.Future[None]] = field(default_factory=set)
 

@@ -7,6 +7,6 @@
   what happens if something can't be replayed.
 - Workflows: `requests` has the steps of models, and `mcp` those of servers.
 - Chats: `history` computes a chat's `messages` without any I/O, from what `recorder` has collected. `chat`
-  connects them to the session.
+  connects them to the session, and `abridge` shortens a request that the provider has refused.
 - `internals` has every use of a private name of pydantic-ai or FastMCP.
 """

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, cast
 import pydantic_ai as ai
 from pydantic import ValidationError
 from pydantic_ai.agent import AbstractAgent
+from pydantic_ai.capabilities import ProcessHistory
 from pydantic_ai.ui.vercel_ai import VercelAIAdapter
 
 from snakepit._client._aio_session import AsyncSession
@@ -21,11 +22,12 @@ from snakepit.integrations import _large_values
 from snakepit.integrations._job_turn import turn_key
 from snakepit.integrations._parts import ROOM_BYTES
 from snakepit.integrations._pydantic_ai import messages
-from snakepit.integrations._pydantic_ai.abridge import load_for_model
+from snakepit.integrations._pydantic_ai.abridge import Abridging
 from snakepit.integrations._pydantic_ai.history import SUPERSEDED, Checkpoint, Outcome, Turn, reconcile
 from snakepit.integrations._pydantic_ai.job import record_decision
 from snakepit.integrations._pydantic_ai.messages import Message, Part
 from snakepit.integrations._pydantic_ai.recorder import CHECKPOINTS, Checkpoints, Recorder
+from snakepit.integrations._pydantic_ai.steps import contains
 from snakepit.integrations._ui_stream import answer_id, approvals_in, replaces_answer
 
 if TYPE_CHECKING:
@@ -125,8 +127,15 @@ class Attempt:
             answers = answers or ai.DeferredToolResults()
             answers.answered_by = await self._decide(answers.to_tool_call_results())
             options["deferred_tool_results"] = answers
-        options["capabilities"].append(self.recorder)
-        history = load_for_model(self.messages + self.denials)
+        capabilities = options["capabilities"]
+        capabilities.append(self.recorder)
+        history = messages.load(self.messages + self.denials)
+        if (abridging := Abridging(history, is_question=self.is_question)).is_needed:
+            has_failed = any(messages.FAILED in (it.metadata or {}) for it in history)
+            if has_failed and contains([self.adapter.agent.root_capability, *capabilities], ProcessHistory):
+                # A processor may ask a model of its own, and pydantic-ai can't run it again after a refusal.
+                history = abridging.abridge(history)
+            capabilities.append(abridging)
         return self.adapter.run_stream_native(message_history=history, **options)
 
     async def save(self, result: ai.AgentRunResult[Any] | ai.RunCancelled) -> None:

@@ -85,7 +85,7 @@ class SnakepitSteps(AbstractCapability[Any]):
 
     async def before_run(self, ctx: ai.RunContext[Any]) -> None:
         """Refuse to run without steps."""
-        if current_job(None) is not None and not _contains(ctx.root_capability, Run):
+        if current_job(None) is not None and not contains([ctx.root_capability], Run):
             problem = "a subclass of SnakepitSteps overrides for_run"
             cannot_replay(problem, hint="return await super().for_run(ctx)", loses_state=True)
 
@@ -96,15 +96,16 @@ SnakepitSteps.register(Run)
 
 def with_steps(agent: AbstractAgent[Any, Any], extra: Sequence[Any] | None) -> list[Any]:
     """The extra capabilities of a run, with `SnakepitSteps` unless they or the agent have it."""
-    has_steps = any(_contains(it, SnakepitSteps) for it in (agent.root_capability, *(extra or ())))
-    if has_steps:
+    if contains([agent.root_capability, *(extra or ())], SnakepitSteps):
         return [*(extra or ())]
     outer = outer_options.get() or SnakepitSteps()
     return [*(extra or ()), SnakepitSteps(ignore=outer.ignore, require_stream_end=outer.require_stream_end)]
 
 
-def _contains(capability: object, kind: type) -> bool:
+def contains(capabilities: Sequence[object], kind: type) -> bool:
+    """Whether any of these capabilities, or a part of one, has this class."""
     present: list[object] = []
-    if isinstance(capability, AbstractCapability):
-        capability.apply(present.append)
+    for capability in capabilities:
+        if isinstance(capability, AbstractCapability):
+            capability.apply(present.append)
     return any(isinstance(it, kind) for it in present)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, cast
+from operator import attrgetter
+from typing import Any, Final, cast
 
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._stored_paths import keep_stored_path
 from snakepit._values._codec import Codec
-from snakepit._values._from_message import from_message
 from snakepit._values._literals import UpdateKind, VersionKind
 from snakepit._values._variable import Dependency, Variable, decode_dependencies, decode_variable, to_datetime
 
@@ -32,6 +32,10 @@ class Cause:
     node: int = 0
     code: str = ""
     tool_version: str = ""
+
+
+# Reads the fields of a `ChangeCause` message in that order.
+_CAUSE_FIELDS: Final = attrgetter(*Cause.__annotations__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,19 +109,20 @@ class Update:
 
 def decode_version(entry: pb.VariableHistoryEntry, codec: Codec) -> Version:
     """Decode an entry of a history. Raises Invalid if its value cannot be read."""
+    step = entry.list_step
     return Version(
         version=entry.version,
         value=codec.decode(entry.value, entry.binary_value or None),
         time=to_datetime(entry.timestamp),
         who=entry.changed_by,
-        cause=from_message(Cause, entry.cause),
+        cause=Cause(*_CAUSE_FIELDS(entry.cause)),
         kind=cast(VersionKind, entry.update_type),
         metadata=dict(entry.metadata),
         rolled_back_to=entry.rolled_back_to,
         position=entry.position,
-        removed=entry.list_step.removed,
-        dropped=entry.list_step.dropped,
-        length=entry.list_step.length,
+        removed=step.removed,
+        dropped=step.dropped,
+        length=step.length,
     )
 
 
@@ -136,7 +141,7 @@ def decode_update(update: pb.VariableUpdate, codec: Codec) -> Update:
         source=update.update_source,
         metadata=dict(update.update_metadata),
         dependents=decode_dependencies(update.dependents),
-        cause=from_message(Cause, update.cause),
+        cause=Cause(*_CAUSE_FIELDS(update.cause)),
         raft_index=update.raft_index,
     )
 

@@ -46,6 +46,8 @@ FORMAT: Final = 1
 Document = dict[str, Any]
 
 _ITEMS: Final = ("variables", "programs")
+# Values have a form of their own. An import sets new times, and the old ones are slow to parse.
+_UNPARSED: Final = frozenset(("value", "created_at", "updated_at", "last_updated_at", "expires_at"))
 
 
 def render(export: pb.SessionExport) -> Document:
@@ -69,7 +71,7 @@ def render(export: pb.SessionExport) -> Document:
 
 
 def parse(document: Document) -> pb.SessionExport:
-    """Convert a document to an exported session. Raises Invalid if it is not one, or of a later release."""
+    """Convert a document for an import. Raises Invalid if it is malformed, or of a later release."""
     if not isinstance(document, dict):
         raise Invalid("an exported session is a JSON object")
     if document.get("format") != FORMAT:
@@ -81,7 +83,7 @@ def parse(document: Document) -> pb.SessionExport:
     try:
         for key in _ITEMS:
             if key in stripped:
-                stripped[key] = [{k: v for k, v in item.items() if k != "value"} for item in stripped[key]]
+                stripped[key] = [{k: v for k, v in it.items() if k not in _UNPARSED} for it in stripped[key]]
         export = ParseDict(stripped, pb.SessionExport())
         for key in _ITEMS:
             for item, item_document in zip(getattr(export, key), document.get(key, ()), strict=True):

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
-from typing import Any, NamedTuple, cast
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final, NamedTuple, cast
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
@@ -14,6 +14,8 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._stored_paths import keep_stored_path
 from snakepit._values._codec import Codec
 from snakepit._values._literals import VariableType
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Registered(NamedTuple):
@@ -72,25 +74,30 @@ def decode_variable(variable: pb.Variable, codec: Codec) -> Variable:
         type=cast(VariableType, variable.type),
         value=codec.decode(variable.value, variable.binary_value or None),
         version=variable.version,
-        constraints=json.loads(variable.constraints_json or "{}"),
+        constraints=_object(variable.constraints_json),
         metadata=dict(variable.metadata),
         updated_at=to_datetime(variable.last_updated_at),
         created_at=to_datetime(variable.created_at),
-        access=json.loads(variable.access_control_json or "{}"),
+        access=_object(variable.access_control_json),
         dependencies=decode_dependencies(variable.dependencies),
         dependents=decode_dependencies(variable.dependents),
         lock=_lock(variable.optimization_status),
     )
 
 
-def decode_dependencies(messages: Iterable[pb.Dependency]) -> tuple[Dependency, ...]:
+def decode_dependencies(messages: Sequence[pb.Dependency]) -> tuple[Dependency, ...]:
     """Decode dependencies."""
-    return tuple(Dependency(message.variable, message.kind) for message in messages)
+    return tuple(Dependency(message.variable, message.kind) for message in messages) if messages else ()
 
 
 def to_datetime(timestamp: Timestamp) -> datetime:
-    """Convert a timestamp to a time in UTC."""
-    return timestamp.ToDatetime(UTC)
+    """Convert a timestamp to a time in UTC. `ToDatetime` takes several times as long."""
+    return _EPOCH + timedelta(0, timestamp.seconds, timestamp.nanos // 1000)
+
+
+def _object(text: str) -> Any:
+    """Most variables have no constraints or access rules, and parsing would cost more than their value."""
+    return {} if text in ("", "{}") else json.loads(text)
 
 
 def _lock(status: pb.OptimizationStatus) -> Lock | None:

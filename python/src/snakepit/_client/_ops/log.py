@@ -57,11 +57,11 @@ class LogEvent:
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
-            # Converting `change` costs more than the rest of an event, so its first use does that.
-            if name != "change":
+            if name not in _LAZY_FIELDS:
                 raise AttributeError(f"'LogEvent' object has no attribute {name!r}", name=name, obj=self)
-            object.__setattr__(self, name, _change_of(self.data))
-            return self.change
+            value = _LAZY_FIELDS[name](events.Event.FromString(self.data))
+            object.__setattr__(self, name, value)
+            return value
 
     @property
     def fields(self) -> dict[str, Any]:
@@ -88,31 +88,33 @@ class LogEvent:
 
 def decode_event(stored: cluster.StoredEvent) -> LogEvent:
     """Decode an event."""
-    event = events.Event.FromString(stored.event)
-    field = event.WhichOneof("payload") or ""
-    decoded = LogEvent(
-        position=event.position,
-        time=datetime.fromtimestamp(event.time_ms / 1000, UTC),
-        session_id=event.session_id,
-        revision=event.revision,
-        kind=_KINDS.get(field, ""),
-        change={},
-        cause=from_message(
-            Cause, event.cause, principal=event.principal.name, principal_verified=event.principal.verified
-        ),
-        raft_index=event.raft_index,
-        raft_term=event.raft_term,
-        hash=stored.hash,
-        data=stored.event,
-    )
-    object.__delattr__(decoded, "change")
+    event = events.Event.FromString(data := stored.event)
+    # The constructor would need the lazy fields.
+    decoded, assign = object.__new__(LogEvent), object.__setattr__
+    assign(decoded, "position", event.position)
+    assign(decoded, "time", datetime.fromtimestamp(event.time_ms / 1000, UTC))
+    assign(decoded, "session_id", event.session_id)
+    assign(decoded, "revision", event.revision)
+    assign(decoded, "kind", _KINDS.get(event.WhichOneof("payload") or "", ""))
+    assign(decoded, "raft_index", event.raft_index)
+    assign(decoded, "raft_term", event.raft_term)
+    assign(decoded, "hash", stored.hash)
+    assign(decoded, "data", data)
     return decoded
 
 
-def _change_of(data: bytes) -> dict[str, Any]:
-    event = events.Event.FromString(data)
+def _change_of(event: events.Event) -> dict[str, Any]:
     field = event.WhichOneof("payload")
     return MessageToDict(getattr(event, field), preserving_proto_field_name=True) if field else {}
+
+
+def _cause_of(event: events.Event) -> Cause:
+    principal = event.principal
+    return from_message(Cause, event.cause, principal=principal.name, principal_verified=principal.verified)
+
+
+# Each of these costs more than the rest of an event, so its first use converts it.
+_LAZY_FIELDS: Final = {"change": _change_of, "cause": _cause_of}
 
 
 @dataclass(frozen=True, slots=True)

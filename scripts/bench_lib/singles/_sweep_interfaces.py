@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import re
 import shlex
 import subprocess
 import tempfile
@@ -16,6 +17,8 @@ from bench_lib.systems.snakepit import Cluster
 
 TIMEOUT_S = 300
 PAGE_ITEMS = 1000
+# Parsing a whole page would count as the operation's CPU time, whereas nothing parses a command's output.
+NEXT_PAGE = re.compile(rb'"next_page":("(?:[^"\\]|\\.)*")')
 
 
 class OperationError(Exception):
@@ -49,8 +52,8 @@ class Interfaces:
         """Send a request, and return the bodies of all its pages."""
         method, path, body = (*text.split(" ", 2), "")[:3]
         pages = [self._request(method, path, body, until)]
-        while b'"next_page":"' in pages[-1] and "limit=" not in path:
-            page = quote(json.loads(pages[-1])["next_page"])
+        while "limit=" not in path and (found := NEXT_PAGE.search(pages[-1])):
+            page = quote(json.loads(found[1]))
             pages.append(self._request(method, f"{path}&limit={PAGE_ITEMS}&page={page}", body))
         return b"".join(pages)
 

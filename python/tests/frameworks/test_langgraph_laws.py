@@ -368,6 +368,24 @@ def test_a_graph_without_a_checkpointer_waits_unless_its_caller_catches_the_erro
         assert (job.result(), paid) == ("busy" if is_caught else ANSWER, ["ann"])
 
 
+def test_a_model_in_the_step_of_a_workflow_waits_without_a_retry(provider):
+    @step
+    async def ask() -> str:
+        return (await chat_model("chat", provider.url).ainvoke("Go")).text
+
+    @workflow(name="asks", retries=0)
+    async def asks() -> str:
+        return await ask()
+
+    provider.fail("lead 0", BUSY, BUSY_FOR_LONG)
+    with testing.connect([asks]) as client:
+        job = client.submit("asks")
+        client.run_jobs()
+        assert (len(provider.requests), "429: Busy" in job.status().reason) == (2, True)
+        client.run_jobs(advance_s=401)
+        assert job.result() == ANSWER
+
+
 @pytest.mark.parametrize("kind", ["with_fallbacks", "middleware", "own"])
 def test_a_fallback_takes_over_without_a_wait(provider, kind):
     first, second = (chat_model("chat", provider.url, name) for name in ("lead", "spare"))

@@ -15,7 +15,7 @@ import sys
 import time
 import traceback
 from collections.abc import AsyncIterator, Iterator, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 from weakref import WeakKeyDictionary
 
 from langchain_core.language_models import BaseChatModel
@@ -132,7 +132,7 @@ class _Request(Abridger[Any]):
         self.has_output = False
         self._is_async = is_async
         self._model, self._given, self._config = model, given, config
-        self._call: Any = current.get() if current_job(None) else None
+        self._call = cast("Any", current.get() if current_job(None) else None)
         self.level = _levels.get(self._call.steps, WHOLE) if self._call else WHOLE
         self._busy: _provider_waits.ProviderBusy | None = None
         self._tries, self._waited_s, self._due = 0, 0.0, 0.0

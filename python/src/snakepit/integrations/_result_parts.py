@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import functools
+from collections.abc import Awaitable, Callable
 from typing import Any, cast
 
 from pydantic_core import to_json
@@ -12,11 +14,27 @@ from snakepit._running import current, has_safe_defaults, workflow_step
 from snakepit._tools._durable import mark_final
 from snakepit.errors import Invalid, Refused
 from snakepit.integrations import _large_values
-from snakepit.integrations._agent_steps import setting
+from snakepit.integrations._agent_steps import run_step, setting
 from snakepit.integrations._parts import ROOM_BYTES
 from snakepit.integrations._pydantic_ai import former_results
 from snakepit.worker._jobs._step_results import StepResults
 from snakepit.worker._jobs._steps import step
+
+
+async def run_in_parts(
+    function: Callable[..., Awaitable[list[Any]]],
+    name: str,
+    *arguments: object,
+    run: Callable[..., Awaitable[Any]] = run_step,
+) -> Any:
+    """Run or replay a step whose result may have any size. `run` takes the arguments of `run_step`."""
+    parts = Parts()
+
+    @functools.wraps(function)
+    async def fitted(*given: object) -> Any:
+        return await parts.fit(await function(*given), name)
+
+    return await parts.resolve(await run(fitted, name, *arguments))
 
 
 class Parts:

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections.abc import Awaitable, Callable, Collection
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from snakepit._running import workflow_body
-from snakepit.integrations._agent_steps import as_step
-from snakepit.integrations._result_parts import Parts
+from snakepit.integrations._agent_steps import as_step, run_step
+from snakepit.integrations._result_parts import run_in_parts
 from snakepit.integrations._run_inputs import RunInputs
 from snakepit.integrations._unanswered import Abridger
-from snakepit.worker._jobs._steps import step
 from snakepit.worker._workflows._stop_scopes import current_scope
 
 
@@ -95,17 +95,15 @@ async def record(
     on_stop: Literal["interrupt", "skip"],
 ) -> list[Any]:
     """Run or replay a step of any size. A workflow's stop skips it, or also interrupts it."""
-    parts = Parts()
-
-    async def run(key: list[Any]) -> Any:  # noqa: ARG001
-        return await parts.fit(await function(), name)
-
     body: Any = workflow_body.get()
-    if body is not None and (scope := current_scope.get()) is not None:
-        stored = await body.call_step_async(
-            as_step(run, name), (key,), {}, lambda call: scope.guard(call, interrupts=on_stop == "interrupt")
-        )
-    else:
-        stored = await step(run, name=name, each_call=True)(key)
-    result: list[Any] = await parts.resolve(stored)
+    scope: Any = None if body is None else current_scope.get()
+
+    async def keyed(key: list[Any]) -> list[Any]:  # noqa: ARG001
+        return await function()
+
+    async def run_guarded(fitted: Any, name: str, key: list[Any]) -> Any:
+        guard = functools.partial(scope.guard, interrupts=on_stop == "interrupt")
+        return await body.call_step_async(as_step(fitted, name), (key,), {}, guard)
+
+    result: list[Any] = await run_in_parts(keyed, name, key, run=run_step if scope is None else run_guarded)
     return result

@@ -48,7 +48,7 @@ class Abridging(AbstractCapability[Any]):
         """Try the next version."""
         raise ai.RetryModelRequest if self._abridger.shorten_after(error, self._parts) else error
 
-    def _apply(self, history: list[ai.ModelMessage]) -> list[ai.ModelMessage]:
+    def _apply(self, history: list[Any]) -> list[ai.ModelMessage]:
         parts = iter(self._abridger.apply(_parts(history)))
         groups = ((it, list(itertools.islice(parts, len(it.parts)))) for it in history)
         return [it if own == it.parts else dataclasses.replace(it, parts=own) for it, own in groups]

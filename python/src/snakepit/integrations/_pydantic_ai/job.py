@@ -14,12 +14,20 @@ from typing import Any, Final, TypedDict, cast
 import pydantic_ai as ai
 
 from snakepit._running import current, has_safe_defaults
-from snakepit.integrations._agent_steps import run_step, setting
+from snakepit.integrations._agent_steps import setting
 from snakepit.integrations._pydantic_ai import results
 from snakepit.integrations._pydantic_ai.effects import Effects, Ledger
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
-from snakepit.integrations._pydantic_ai.run import Call, Options, Run, deliver, has_output_code, outer_options
-from snakepit.integrations._result_parts import Parts
+from snakepit.integrations._pydantic_ai.run import (
+    Call,
+    Options,
+    Run,
+    deliver,
+    has_output_code,
+    outer_options,
+    position_of,
+)
+from snakepit.integrations._result_parts import run_in_parts
 from snakepit.worker._calls._step_runs import StepRuns, mark_tool, repeat_effect
 from snakepit.worker._jobs._steps import step
 
@@ -106,14 +114,12 @@ class JobRun(Run):
             if "usage" in effects:
                 # pydantic-ai counts a replayed response itself.
                 effects["usage"] -= ai.RunUsage() + response.usage
-            return await Parts().fit([{**self.dump_response(response), "effects": effects}], "model")
+            return [{**self.dump_response(response), "effects": effects}]
 
-        # The messages are no key: if one differed, the model would answer again, with new tool call ids.
         # The ids of the previous calls keep concurrent runs with the same prompt apart.
         previous = _last_response(ctx)
         calls = [call.tool_call_id for call in previous.tool_calls] if previous and ctx.run_step > 1 else []
-        position = [ctx.agent and ctx.agent.name, ctx.prompt, ctx.run_step, calls]
-        [stored] = await Parts().resolve(await run_step(request, "model", position))
+        [stored] = await run_in_parts(request, "model", [*position_of(ctx), calls])
         self._has_unrecorded_output = "effects" not in stored
         self._follows_sub_agents = "inputs" in stored
         response = self.load_response(stored, has_run=self.is_response_live)
@@ -145,7 +151,6 @@ class JobRun(Run):
         self, ctx: ai.RunContext[Any], name: str, part: ai.ToolCallPart, tool: Callable[[], Awaitable[Any]]
     ) -> Any:
         call = Call(name, ctx.deps, tool)
-        call.follows_sub_agents = self._follows_sub_agents
         # Like a step that is called again after it has failed, such a call keeps its idempotency key.
         identity = (name, json.dumps(part.args_as_dict(), sort_keys=True, default=repr))
         retried = self._retried.setdefault(identity, [])
@@ -155,14 +160,12 @@ class JobRun(Run):
             mark_tool()
             key = repeat_effect(failed_key)
             await self._wait_for_replays(call)
-            with self._ledger.record(ctx, name) as effects, setting(outer_options, self.options):
-                outcome, value = await call.run()
+            outcome, value, effects = await self._run_code(ctx, call)
             keys = [key.hex()] if outcome == "retry" and has_safe_defaults() else []
-            return await Parts().fit([outcome, results.for_model(value), effects, *keys], name)
+            return [outcome, results.for_model(value), effects, *keys]
 
         async with self._lookup(call):
-            stored = await run_step(execute, name, part.tool_call_id)
-            outcome, value, *rest = await Parts().resolve(stored)
+            outcome, value, *rest = await run_in_parts(execute, name, part.tool_call_id)
             if not call.has_run:
                 # Some stored results are pairs, without effects.
                 effects = rest[0] if rest else Effects()
@@ -187,30 +190,31 @@ class JobRun(Run):
         if ctx.partial_output or self._has_unrecorded_output or not has_output_code(ctx, output_context):
             return await handler(output)
         call = Call("output", ctx.deps, lambda: handler(output))
-        call.follows_sub_agents = self._follows_sub_agents
 
         async def process(_position: object) -> Any:
-            with self._ledger.record(ctx, "output") as effects, setting(outer_options, self.options):
-                outcome, value = await call.run()
+            outcome, value, effects = await self._run_code(ctx, call)
             value = results.exact_copy(value)
             if value is results.UNSTORABLE:
                 raise _UnstorableError
-            return await Parts().fit([outcome, value, effects], "output")
+            return [outcome, value, effects]
 
         response = _last_response(ctx)
         position = [response and response.timestamp, response and response.text, ctx.tool_call_id]
         try:
-            stored = await run_step(process, "output", position)
+            outcome, value, *rest = await run_in_parts(process, "output", position)
         except _UnstorableError:
             problem = "its output can't be stored, so its output function and validators run in every attempt"
             cannot_replay(problem, hint="return plain data or a top-level data class")
             return _deliver(call, "returned", call.value)
         if call.has_run and not has_safe_defaults():
             return _deliver(call, "returned", call.value)
-        outcome, value, *rest = await Parts().resolve(stored)
         if rest and not call.has_run:
             self._ledger.replay(ctx, "output", rest[0])
         return _deliver(call, outcome, value)
+
+    async def _run_code(self, ctx: ai.RunContext[Any], call: Call) -> tuple[str, Any, Effects]:
+        with self._ledger.record(ctx, call.name) as effects, setting(outer_options, self.options):
+            return *await call.run(follows_sub_agents=self._follows_sub_agents), effects
 
     @contextlib.asynccontextmanager
     async def _lookup(self, call: Call) -> AsyncIterator[None]:

@@ -20,8 +20,8 @@ from snakepit._running import workflow_step
 from snakepit._tools._durable import mark_final
 from snakepit.integrations._providers import is_transient, planning_retries
 from snakepit.integrations._pydantic_ai import internals, runs
-from snakepit.integrations._pydantic_ai.run import Handler, Run
-from snakepit.integrations._result_parts import Parts
+from snakepit.integrations._pydantic_ai.run import Handler, Run, position_of
+from snakepit.integrations._result_parts import run_in_parts
 
 Send = Callable[[], Awaitable[Any]]
 
@@ -44,8 +44,7 @@ class Request:
 
     def __init__(self, ctx: ai.RunContext[Any], run: Run, *, has_error_hooks: bool) -> None:
         self._run, handler = run, run.options.event_stream_handler
-        # The messages can't identify it, because they have fresh timestamps in each replay.
-        self._position = [ctx.agent and ctx.agent.name, ctx.prompt, ctx.run_step]
+        self._position = position_of(ctx)
         self._listen = (
             None if handler is None else functools.partial(_stream, handler, internals.isolated(ctx))
         )
@@ -117,15 +116,15 @@ class Request:
     async def step(self, name: str, send: Send) -> Any:
         """Run a step that a stop interrupts."""
         self._has_run = False
-        parts = Parts()
 
         async def request(agent: object, prompt: object, number: object) -> Any:  # noqa: ARG001
             self._has_run = True
-            result = await send()
-            return await parts.fit(result, name) if name == "model" else result
+            return await send()
 
-        stored = await runs.call_step(request, name, *self._position, on_stop="interrupt")
-        return await parts.resolve(stored) if name == "model" else stored
+        run = functools.partial(runs.call_step, on_stop="interrupt")
+        if name != "model":
+            return await run(request, name, *self._position)
+        return await run_in_parts(request, name, *self._position, run=run)
 
     async def _respond(self, policy: Callable[[Send], Awaitable[Any]], send: Send) -> ai.ModelResponse:
         async def dump() -> Any:

@@ -56,9 +56,9 @@ class Call:
         # Ends a workflow's step, even if its code catches the error.
         self.refusal: Exception | None = None
 
-    async def run(self) -> tuple[str, Any]:
+    async def run(self, *, follows_sub_agents: bool) -> tuple[str, Any]:
         """Call the function."""
-        self.has_run = True
+        self.has_run, self.follows_sub_agents = True, follows_sub_agents
         try:
             with setting(running_call, self):
                 self.value = await self._function()
@@ -118,6 +118,11 @@ class Run(AbstractCapability[Any]):
             self._inputs.check(stored.get("inputs"))
             internals.discount(response.usage)
         return response
+
+
+def position_of(ctx: ai.RunContext[Any]) -> list[Any]:
+    """The key of a request. If its messages were part of it, a new timestamp would ask the model again."""
+    return [ctx.agent and ctx.agent.name, ctx.prompt, ctx.run_step]
 
 
 def has_output_code(ctx: ai.RunContext[Any], output_context: Any) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import dataclasses
+import functools
 from typing import Any, Final, NoReturn
 
 import pydantic_ai as ai
@@ -32,7 +33,7 @@ from snakepit.integrations._pydantic_ai.run import (
     outer_options,
     running_call,
 )
-from snakepit.integrations._result_parts import Parts
+from snakepit.integrations._result_parts import run_in_parts
 
 # The key in a tool's metadata that makes it run in the workflow's function.
 _DELEGATES: Final = "snakepit_delegates"
@@ -129,14 +130,13 @@ class WorkflowRun(Run):
 
         If it changes `deps`, the job blocks only after the step is recorded, so its effect isn't repeated.
         """
-        deps, parts = Tracker(ctx.deps, shared_key()), Parts()
+        deps = Tracker(ctx.deps, shared_key())
         changed: list[str] = []
 
         async def run(tool_call_id: object, arguments: object) -> Any:  # noqa: ARG001
             extras = call.extras = {}
-            call.follows_sub_agents = runs.follows_sub_agents()
             try:
-                outcome = await call.run()
+                outcome = await call.run(follows_sub_agents=runs.follows_sub_agents())
             except Exception as error:
                 extras = vars(error)
                 raise
@@ -144,13 +144,13 @@ class WorkflowRun(Run):
                 changed[:] = deps.changed_parts()
                 if changed:
                     extras[_CHANGED] = list(changed)
-            return await parts.fit([*outcome, extras] if extras else [*outcome], call.name)
+            return [*outcome, extras] if extras else [*outcome]
 
         stored: dict[str, Any] = {}
         self._running.append(ended := asyncio.get_running_loop().create_future())
         try:
-            result = await runs.call_step(run, call.name, ctx.tool_call_id, arguments, on_stop="skip")
-            outcome, value, *rest = await parts.resolve(result)
+            step = functools.partial(runs.call_step, on_stop="skip")
+            outcome, value, *rest = await run_in_parts(run, call.name, ctx.tool_call_id, arguments, run=step)
             stored = rest[0] if rest else {}
         except Exception as error:
             stored = vars(error)

@@ -26,6 +26,7 @@ from langchain_core.runnables import RunnableWithFallbacks, ensure_config
 from snakepit._proto.session_v1_pb2 import StepResult
 from snakepit._running import current
 from snakepit._tools._durable import current_job
+from snakepit._tools._hang_up import Abandoned, stop_scope
 from snakepit._tools._until_stopped import close, close_async
 from snakepit._values import _encoding
 from snakepit.errors import SnakepitError
@@ -224,7 +225,8 @@ class _Request(Abridger[Any]):
 
     def _next_sleep_s(self) -> float:
         if self._busy is not None and self._has_ended():
-            raise self._busy
+            # `until_stopped` may not have noticed a stop yet, and would pass an ordinary exception on.
+            raise Abandoned if (stop := stop_scope.get()) and stop.is_set else self._busy
         return max(0, min(_POLL_S, self._due - time.monotonic()))
 
     def _has_ended(self) -> bool:

@@ -293,7 +293,7 @@ def test_a_turn_that_is_retried_after_a_later_one_keeps_its_calls_together(first
     async def respond(messages: list[ModelMessage], _: Any) -> AsyncIterator[Any]:
         if (last := messages[-1].parts[-1].content) == "hi":
             yield "Hi"
-        elif name := "pay" if last == "pay" else responses.pop(0):
+        elif "omitted" not in str(messages) and (name := "pay" if last == "pay" else responses.pop(0)):
             yield {0: DeltaToolCall(name, "{}", tool_call_id=str(next(ids)))}
         else:
             raise ModelHTTPError(401, "model")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
+import operator
 from collections import deque
 from collections.abc import Collection, Mapping
 from itertools import chain, repeat
@@ -59,7 +60,18 @@ def _all_fit(parsed: Type, items: Any) -> bool:
         if parsed.origin is dict:
             keys, values = [*chain(*items)], [*chain(*map(dict.values, items))]
             return _all_fit(parsed.args[0], keys) and _all_fit(parsed.args[1], values)
+    if parsed.kind == "record" and len(items) >= _encoding.BULK_ITEMS_MIN and _columns_fit(parsed, items):
+        return True
     return all(map(fits, repeat(parsed), items))
+
+
+def _columns_fit(parsed: Type, items: Collection[Any]) -> bool:
+    """Whether all are data classes whose fields have exactly their annotated classes."""
+    record = record_class(parsed.cls) if set(map(type, items)) == {parsed.cls} else None
+    if record is None or not record.is_simple or not record.are_whole(maps := list(map(vars, items))):
+        return False
+    columns = ((it.type, map(operator.itemgetter(it.attribute), maps)) for it in parsed.fields if it.is_sent)
+    return all(field.kind == "class" and set(map(type, column)) == {field.hint} for field, column in columns)
 
 
 def _field_fits(field: Field, value: Any) -> bool:

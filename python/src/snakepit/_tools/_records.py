@@ -9,18 +9,21 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
+import inspect
 import operator
 import re
 import sys
 import zlib
 from collections import ChainMap
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property
+from itertools import repeat
 from typing import Any, Final
 
 from snakepit._tools import _hidden, _validators
 from snakepit._tools._types import NO_DEFAULT, Field, Type, parse
 from snakepit._values import _models
+from snakepit._values._copying import put_all
 
 _MISSING: Final = object()
 _HOOKS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
@@ -132,13 +135,24 @@ class RecordClass:
             attributes = attributes | _read_all(value, (it for it in self._slots if it not in visible))
         return visible, {name: item for name, item in attributes.items() if name not in visible}
 
+    @cached_property
+    def is_simple(self) -> bool:
+        """Whether it is a model or a data class whose instances need nothing but their fields in a dict."""
+        if not (self.is_model or hasattr(self.kind, "__dataclass_fields__")) or self.parsed.root is not None:
+            return False
+        members = (inspect.getattr_static(self.kind, name, None) for name in self.fields)
+        is_managed = self._slots or any(hasattr(member, "__set__") for member in members)
+        has_hidden = self._declared_hidden or self._exclusions or self.has_hidden_keys
+        return bool(self.fields) and not (is_managed or has_hidden or self._is_open)
+
+    def are_whole(self, maps: Sequence[Mapping[str, Any]]) -> bool:
+        """Whether the class is simple, and each of these maps has exactly its fields."""
+        names = self.fields.keys()
+        return self.is_simple and set(map(len, maps)) == {len(names)} and set().union(*maps) == names
+
     def columns(self, values: list[Any]) -> dict[str, list[Any]] | None:
         """The fields of several instances. None unless they are models that consist of nothing else."""
-        is_simple = self.is_model and self.parsed.root is None and not self.parsed.is_open
-        if not is_simple or self._declared_hidden or self._exclusions or self.added_fields:
-            return None
-        maps = list(map(vars, values))
-        if set(map(len, maps)) != {len(self.fields)} or set().union(*maps) != self.fields.keys():
+        if not self.is_model or self.added_fields or not self.are_whole(maps := list(map(vars, values))):
             return None
         return {name: list(map(operator.itemgetter(name), maps)) for name in self.fields}
 
@@ -185,6 +199,18 @@ class RecordClass:
         for name, item in changed.items():
             self.put(instance, name, item)
         return instance
+
+    def build_all(self, maps: list[dict[str, Any]], unset: Iterable[str]) -> list[Any]:
+        """Instances that take over these maps, which `are_whole`."""
+        instances = list(map(object.__new__, repeat(self.kind, len(maps))))
+        put_all(instances, "__dict__", maps)
+        if self.is_model:
+            put_all(
+                instances, "__pydantic_fields_set__", map(set, repeat(self.model_fields.difference(unset)))
+            )
+            put_all(instances, "__pydantic_extra__", repeat(None))
+            put_all(instances, "__pydantic_private__", repeat(None))
+        return instances
 
     def put(self, instance: Any, name: str, item: Any) -> None:
         """Set an attribute without validation, even in a frozen instance."""

@@ -7,12 +7,17 @@ import copy
 import copyreg
 import dataclasses
 import functools
+import operator
 from collections import deque
+from collections.abc import Iterable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from itertools import chain, repeat
 from typing import Any, Final
 from uuid import UUID
+
+from snakepit._values._encoding import BULK_ITEMS_MIN
 
 SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 _IMMUTABLE: Final = SCALARS | {date, datetime, time, timedelta, Decimal, UUID}
@@ -22,6 +27,13 @@ _COPY_HOOKS: Final = (
     *("__new__", "__getnewargs__", "__getnewargs_ex__", "__getattr__", "__getattribute__"),
 )
 _put: Final = object.__setattr__
+_model_extras: Final = operator.attrgetter("__pydantic_extra__", "__pydantic_private__")
+given_fields: Final = operator.attrgetter("__pydantic_fields_set__")
+
+
+def put_all(instances: list[Any], name: str, values: Iterable[Any]) -> None:
+    """Set an attribute of many objects without validation, even if they are frozen."""
+    deque(map(_put, instances, repeat(name), values), maxlen=0)
 
 
 class Copier:
@@ -59,7 +71,9 @@ class Copier:
         if kind is list:
             copied = copies[id(value)] = value.copy()
             if not _IMMUTABLE.issuperset(map(type, value)):
-                copied[:] = [it if type(it) in _IMMUTABLE else self._copy(it, copies_keys) for it in value]
+                copied[:] = self._copy_flat_items(value) or [
+                    it if type(it) in _IMMUTABLE else self._copy(it, copies_keys) for it in value
+                ]
             return copied
         if kind is dict and (has_plain_keys := _IMMUTABLE.issuperset(map(type, value))) | (not copies_keys):
             self.has_seen_all &= has_plain_keys
@@ -82,6 +96,35 @@ class Copier:
             if type(item) not in _IMMUTABLE:
                 members[key] = self._copy(item, copies_keys)
         return copied
+
+    def _copy_flat_items(self, items: list[Any]) -> list[Any] | None:
+        """Copy many dicts or records of one class at once. None unless all their members are immutable."""
+        if len(items) < BULK_ITEMS_MIN or len(set(map(type, items))) > 1:
+            return None
+        kind: Any = type(items[0])
+        layout = _layout(kind)
+        if kind is not dict and layout not in ("model", "data"):
+            return None
+        if layout == "model" and list(map(_model_extras, items)).count((None, None)) < len(items):
+            return None
+        maps: list[Any] = items if kind is dict else list(map(vars, items))
+        members = chain(set().union(*maps), chain.from_iterable(map(dict.values, maps)))
+        if any(_layout(it) != "enum" for it in set(map(type, members)) - _IMMUTABLE):
+            return None
+        ids = list(map(id, items))
+        if len(set(ids)) < len(ids) or not self._copies.keys().isdisjoint(ids):
+            return None
+        copies = list(map(dict.copy, maps))
+        if kind is not dict:
+            self.records.add(kind)
+            maps, copies = copies, list(map(kind.__new__, repeat(kind, len(items))))
+            put_all(copies, "__dict__", maps)
+        if layout == "model":
+            put_all(copies, "__pydantic_fields_set__", map(set, map(given_fields, items)))
+            put_all(copies, "__pydantic_extra__", repeat(None))
+            put_all(copies, "__pydantic_private__", repeat(None))
+        self._copies.update(zip(ids, copies, strict=True))
+        return copies
 
 
 @functools.lru_cache(maxsize=1024)

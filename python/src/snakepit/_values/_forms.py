@@ -9,21 +9,23 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import operator
 import os
 from collections.abc import Mapping, Sequence, Set, ValuesView
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address, IPv6Address
+from itertools import repeat
 from typing import Any, Final
 from uuid import UUID
 
 from snakepit._running import has_safe_defaults
 from snakepit._values import _library_forms
 from snakepit._values._misfit import MisfitError, name_of
-from snakepit._values._models import is_from_sdk
+from snakepit._values._models import is_from_sdk, python_forms
 
-__all__ = ["TEXT_FORMS", "MisfitError", "form", "has_form", "name_of"]
+__all__ = ["TEXT_FORMS", "MisfitError", "form", "forms_of", "has_form", "name_of"]
 
 _TEXTS: Final = (Decimal, UUID, IPv4Address, IPv6Address)
 # Models and tables have many of these, and the checks for abstract classes are slow.
@@ -63,6 +65,17 @@ def form(value: Any) -> Any:
     if isinstance(value, (Sequence, Set, ValuesView)):
         return list(value)
     return _library_forms.form(value)
+
+
+def forms_of(values: Sequence[Any]) -> list[Any] | None:
+    """A faster `form` for many instances of one model or data class. None for other classes."""
+    kind: Any = type(values[0])
+    if hasattr(kind, "__pydantic_root_model__"):
+        return python_forms(values)
+    if not (names := _data_fields(kind, has_safe_defaults())):
+        return None
+    columns = [map(operator.attrgetter(name), values) for name in names]
+    return list(map(dict, map(zip, repeat(names), zip(*columns, strict=True))))
 
 
 @functools.lru_cache(maxsize=1024)

@@ -11,16 +11,19 @@ from snakepit._own_code import is_own
 from snakepit._tools import _completion, _conforming
 from snakepit._tools._conversion import reason
 from snakepit._tools._exact import _classes
-from snakepit._tools._exact._kinds import kind_of
+from snakepit._tools._exact._kinds import Kind, kind_of
 from snakepit._tools._records import RecordClass, record_class
 from snakepit._tools._types import ANY, Type, union_of
 from snakepit._values import _table_types
+from snakepit._values._encoding import BULK_ITEMS_MIN
 from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid
 
 Description = dict[str, Any]
 
 RAW_ARRAY: Final[Description] = {"class": "numpy:ndarray"}
+# The keys in the description of a record that has nothing but fields which were stored exactly.
+_PLAIN_RECORD: Final = frozenset(("class", "version", "unset", "state"))
 
 
 def restore(form: Any, description: Description | None, parsed: Type = ANY) -> Any:
@@ -40,6 +43,8 @@ class _Restorer:
         self._found: dict[str, Any] = {}
         # By the ids of descriptions whose class doesn't depend on the place. A list's items often share one.
         self._records: dict[int, RecordClass] = {}
+        # The same for standard objects that have only a plain state.
+        self._kinds: dict[int, tuple[Kind, type]] = {}
 
     def restore(self, form: Any, description: Description | None, place: _Place) -> Any:
         if description is None:
@@ -49,6 +54,8 @@ class _Restorer:
         try:
             if (record := self._records.get(id(description))) is not None:
                 return self._record(record, form, description)
+            if (found := self._kinds.get(id(description))) is not None:
+                return found[0].make(found[1], form, None)
             return self._object(form, description, place)
         except MisfitError:
             raise
@@ -60,10 +67,14 @@ class _Restorer:
     def _container(self, form: Any, description: Description, place: _Place) -> Any:
         restored = form.copy()
         if "each" in description:
+            if instances := self._plain_records(form, description["each"]):
+                return instances
             parts = [(n, description["each"]) for n in range(len(form))]
         else:
             is_list = type(form) is list
             parts = [(int(key) if is_list else key, part) for key, part in description["parts"].items()]
+            if is_list and len(parts) >= BULK_ITEMS_MIN:
+                parts = self._restore_groups(restored, parts)
         for key, part in parts:
             try:
                 restored[key] = self.restore(form[key], part, (*place, key))
@@ -71,6 +82,38 @@ class _Restorer:
                 error.add_step(key)
                 raise
         return restored
+
+    def _restore_groups(self, items: list[Any], parts: list[tuple[Any, Any]]) -> list[tuple[Any, Any]]:
+        """Replace the records that share a description with many others. Returns the remaining parts."""
+        groups: dict[int, list[int]] = {}
+        for n, part in parts:
+            groups.setdefault(id(part), []).append(n)
+        remaining = dict(parts)
+        for group in groups.values():
+            instances = self._plain_records(list(map(items.__getitem__, group)), remaining[group[0]])
+            for n, instance in zip(group, instances, strict=False):
+                items[n] = instance
+                del remaining[n]
+        return list(remaining.items())
+
+    def _plain_records(self, forms: list[Any], description: Description) -> list[Any]:
+        """`_record` for many instances. Empty unless their class is simple, and hasn't moved or changed."""
+        if len(forms) < BULK_ITEMS_MIN or "version" not in description or description.keys() - _PLAIN_RECORD:
+            return []
+        try:
+            kind = self._find(description["class"])
+            record = kind and not _is_generic(kind) and record_class(kind)
+            if not record or record.version != description["version"] or not record.are_whole(forms):
+                return []
+            maps = list(map(dict.copy, forms))
+            for name, part in description.get("state", {"parts": {}})["parts"].items():
+                place = (record.parsed, name)
+                for fields in maps:
+                    fields[name] = self.restore(fields[name], part, place)
+            return record.build_all(maps, description.get("unset", ()))
+        except Exception:
+            # Restoring them one by one explains the error.
+            return []
 
     def _object(self, form: Any, description: Description, place: _Place) -> Any:
         if "table" in description:
@@ -95,6 +138,8 @@ class _Restorer:
         detail = self.restore(detail_form, detail_description, place[:1])
         if (known := kind_of(kind)) is None:
             raise MisfitError(f"has the class {description['class']}, which can no longer be restored")
+        if len(description) == 1 and kind is self._find(description["class"]):
+            self._kinds[id(description)] = known, kind
         return known.make(kind, state, detail)
 
     def _class(self, description: Description, place: _Place) -> Any:

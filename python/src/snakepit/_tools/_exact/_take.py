@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import contextlib
+import operator
 from array import array
 from collections.abc import Collection, Mapping, Sequence, Set, ValuesView
+from itertools import repeat
 from typing import Any, Final
 
 from snakepit._tools import _details, _hidden
 from snakepit._tools._exact import _classes
-from snakepit._tools._exact._kinds import can_restore, kind_of
+from snakepit._tools._exact._kinds import Kind, can_restore, kind_of
 from snakepit._tools._exact._restore import RAW_ARRAY, Description, restore
 from snakepit._tools._records import RecordClass, is_same, record_class
 from snakepit._tools._types import ANY, Type
 from snakepit._values import _arrays, _encoding, _forms, _table_types
 from snakepit._values._content import Content
+from snakepit._values._copying import given_fields
 from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid
 
@@ -36,9 +40,17 @@ class _Taker:
         self._parsed, self._is_strict = parsed, is_strict
         # How many objects have become their JSON form.
         self._converted = 0
+        # How many models have become their own dump.
+        self._dumped = 0
         # The ids of the records around the current value.
         self._outer: set[int] = set()
         self._names: dict[type, Description | None] = {}
+        # The standard classes so far whose instances can all be restored.
+        self._kinds: dict[type, tuple[Kind, Description]] = {}
+        # Times in one zone share a description, so that the records around them are seen to be alike.
+        self._with_details: dict[object, Description] = {}
+        # The classes for which `_records` is running, or has given up.
+        self._irregular: set[type] = set()
 
     def take(self, value: Any, depth: int) -> Taken:
         kind: Any = type(value)
@@ -50,6 +62,8 @@ class _Taker:
             return self._list(value, depth - 1)
         if kind is dict:
             return self._dict(value, depth - 1)
+        if kind in self._kinds:
+            return self._standard(value, *self._kinds[kind], depth)
         if (record := record_class(kind)) is not None and (named := self._name(kind)):
             return self._record_or_dump(record, value, named, depth)
         known = kind_of(kind)
@@ -59,11 +73,20 @@ class _Taker:
         if kind.__name__ == "ndarray" and _arrays.is_raw(value):
             return value, RAW_ARRAY
         if known and can_restore(known, value) and (named := self._name(kind)):
-            state, detail = known.split(value)
-            if detail is not None:
-                named = named | {"detail": list(self.take(detail, _encoding.DEPTH_MAX))}
-            return _with_state(dict(named), self.take(state, depth))
+            if not known.is_uncertain and kind.__name__ not in ("ndarray", "defaultdict"):
+                self._kinds[kind] = known, named
+            return self._standard(value, known, named, depth)
         return self._documented_form(value, depth)
+
+    def _standard(self, value: Any, known: Kind, named: Description, depth: int) -> Taken:
+        state, detail = known.split(value)
+        if detail is not None:
+            named = named | {"detail": list(self.take(detail, _encoding.DEPTH_MAX))}
+            if type(detail) is dict:
+                named = self._with_details.setdefault((type(value), *detail.items()), named)
+        if type(state) in _SCALARS:
+            return state, named
+        return _with_state(dict(named), self.take(state, depth))
 
     def _documented_form(self, value: Any, depth: int) -> Taken:
         """For an object whose class can't be restored. The items of a container still can be."""
@@ -92,6 +115,23 @@ class _Taker:
     def _list(self, items: Collection[Any], depth: int) -> Taken:
         if _SCALARS.issuperset(map(type, items)):
             return list(items), None
+        forms, parts = self._items(items, depth)
+        if parts.count(parts[0]) == len(parts):
+            return forms, parts[0] and {"each": parts[0]}
+        return forms, {"parts": {str(n): part for n, part in enumerate(parts) if part}}
+
+    def _items(self, items: Collection[Any], depth: int) -> tuple[list[Any], list[Description | None]]:
+        """The JSON and the description of each item."""
+        if len(items) >= _encoding.BULK_ITEMS_MIN and len(kinds := set(map(type, items))) == 1:
+            kind, inexact = kinds.pop(), self._converted + self._dumped
+            if kind not in self._irregular and (record := record_class(kind)) and record.is_simple:
+                self._irregular.add(kind)
+                # The loop below explains an error, and handles cycles and fields that can't be restored.
+                with contextlib.suppress(MisfitError):
+                    taken = self._records(record, list(items), depth)
+                    if taken and self._converted + self._dumped == inexact:
+                        self._irregular.remove(kind)
+                        return taken
         forms: list[Any] = []
         parts = []
         try:
@@ -102,9 +142,36 @@ class _Taker:
         except MisfitError as error:
             error.add_step(len(forms))
             raise
-        if parts.count(parts[0]) == len(parts):
-            return forms, parts[0] and {"each": parts[0]}
-        return forms, {"parts": {str(n): part for n, part in enumerate(parts) if part}}
+        return forms, parts
+
+    def _records(
+        self, record: RecordClass, values: list[Any], depth: int
+    ) -> tuple[list[Any], list[Description | None]] | None:
+        """`_record` for many instances, one field at a time. None if any has more than plain fields."""
+        forms = list(map(dict, map(vars, values)))
+        named = self._name(record.kind)
+        if named is None or depth <= 1 or not record.are_whole(forms):
+            return None
+        if record.is_model and any(map(operator.attrgetter("__pydantic_extra__"), values)):
+            return None
+        columns: dict[str, list[Description | None]] = {}
+        for name in record.fields:
+            column = list(map(operator.itemgetter(name), forms))
+            if kinds := set(map(type, column)) - _SCALARS:
+                if any(map(_hidden.is_pydantic_secret, kinds)):
+                    return None
+                items, columns[name] = self._items(column, depth - 1)
+                for form, item in zip(forms, items, strict=True):
+                    form[name] = item
+        given = map(frozenset, map(given_fields, values)) if record.is_model else repeat(None, len(values))
+        # Instances are alike if they have the same given fields, and their fields the same descriptions.
+        traits = list(zip(given, *(map(id, column) for column in columns.values()), strict=True))
+        described: dict[object, Description] = {}
+        for trait, n in dict(zip(traits, range(len(values)), strict=True)).items():
+            description = described[trait] = _describe_record(record, values[n], named)
+            if parts := {name: column[n] for name, column in columns.items() if column[n]}:
+                description["state"] = {"parts": parts}
+        return forms, list(map(described.get, traits))
 
     def _dict(self, items: dict[Any, Any], depth: int) -> Taken:
         if not {str}.issuperset(map(type, items)):
@@ -139,13 +206,14 @@ class _Taker:
         self._outer.add(id(value))
         try:
             if not record.has_hidden_keys:
-                return self._record(record, value, dict(named), depth)
+                return self._record(record, value, _describe_record(record, value, named), depth)
         except MisfitError:
             # A serializer may convert the field that has no JSON, or cut a reference to an outer object.
             if not record.is_model or self._is_strict:
                 raise
         finally:
             self._outer.remove(id(value))
+        self._dumped += 1
         details = _details.describe_result(value, record.parsed) or {}
         return _encoding.as_received(value, _encoding.mark_array), named | {"dump": details}
 
@@ -161,9 +229,6 @@ class _Taker:
         forms, parts = self._dict(visible, depth - 1)
         if self._converted > converted:
             named["converted"] = [name for name, item in visible.items() if not self._is_exact(item, depth)]
-        named["version"] = record.version
-        if unset := record.unset(value):
-            named["unset"] = unset
         if hidden or defaults:
             # A replay rebuilds them from what it has restored, in which secrets can't be read.
             lost = record.lost(restore(forms, parts, record.parsed), hidden)
@@ -173,6 +238,13 @@ class _Taker:
         if record.parsed.root is not None:
             return _with_state(named, (forms["root"], parts and parts["parts"]["root"]))
         return _with_state(named, (forms, parts))
+
+
+def _describe_record(record: RecordClass, value: Any, named: Description) -> Description:
+    description = named | {"version": record.version}
+    if unset := record.unset(value):
+        description["unset"] = unset
+    return description
 
 
 def _managed_fields(record: RecordClass, value: Any, visible: dict[str, Any]) -> dict[str, Any]:

@@ -53,6 +53,8 @@ class StepResults:
     def __init__(self, function: Callable[..., Any], name: str, *, converts: bool) -> None:
         self._returns, self._converts = ReturnType(function, name), converts
         self.final_errors = self._returns.final_errors
+        # The latest description, plain and compressed. Most results repeat it, and zlib releases the GIL.
+        self._latest = b"", b""
 
     @functools.cached_property
     def _scalar_urls(self) -> dict[type, str]:
@@ -80,7 +82,7 @@ class StepResults:
                     delivered = _conforming.conform(self._returns.parsed, delivered)
                 except (MisfitError, Invalid):
                     fits = False
-            return _pack(_VALUE, part, fits=fits), delivered
+            return self._pack(_VALUE, part, fits=fits), delivered
 
     def encode_item(self, item: Any) -> tuple[Part, Any]:
         """The same for an item of a stream. No annotation converts it."""
@@ -96,7 +98,7 @@ class StepResults:
             return _former_results.pack(kind, text)
         described = {str(n): item.description for n, item in enumerate(items) if item.description}
         description = {"parts": {"0": {"parts": described}, "1": returned.description}}
-        return _pack(kind, Part(text, description), fits=False)
+        return self._pack(kind, Part(text, description), fits=False)
 
     def read(self, result: StepResult) -> Any:
         """The value of a stored result."""
@@ -123,6 +125,20 @@ class StepResults:
             # The annotation may have changed since.
             is_checked = has_fitted and self._returns.is_readable
             return _conforming.conform(self._returns.parsed, value) if is_checked else value
+
+    def _pack(self, kind: str, part: Part, *, fits: bool) -> StepResult:
+        described = _encoding.encode_json(
+            [part.description, fits], hook=_encoding.mark_array, depth=_DESCRIPTION_DEPTH_MAX
+        )
+        latest, binary = self._latest
+        if described != latest:
+            binary = zlib.compress(described)
+            if len(described) <= _UNCOMPRESSED_BYTES_MAX:
+                self._latest = described, binary
+        url = _URL_PREFIX + kind
+        if len(part.text) > _UNCOMPRESSED_BYTES_MAX:
+            return StepResult(value=WireAny(type_url=url), binary_value=zlib.compress(part.text) + binary)
+        return StepResult(value=WireAny(type_url=url, value=part.text), binary_value=binary)
 
     def _conform(self, value: Any) -> tuple[Any, bool]:
         """The value to store, and whether it has the annotated type."""
@@ -161,16 +177,6 @@ class StepResults:
 def stream_kind(result: StepResult) -> str:
     """`STREAM`, `ASYNC_STREAM`, or another text if a result is one value."""
     return str(result.value.type_url.rpartition(".")[2])
-
-
-def _pack(kind: str, part: Part, *, fits: bool) -> StepResult:
-    described = _encoding.encode_json(
-        [part.description, fits], hook=_encoding.mark_array, depth=_DESCRIPTION_DEPTH_MAX
-    )
-    url, binary = _URL_PREFIX + kind, zlib.compress(described)
-    if len(part.text) > _UNCOMPRESSED_BYTES_MAX:
-        return StepResult(value=WireAny(type_url=url), binary_value=zlib.compress(part.text) + binary)
-    return StepResult(value=WireAny(type_url=url, value=part.text), binary_value=binary)
 
 
 def _decode(result: StepResult) -> Any:

@@ -31,6 +31,8 @@ ERASED: Final = (
     "since; hint: read each subject in a child workflow that ends after the read, or in a step that returns "
     "None"
 )
+# For more, hashlib releases the GIL. In a busy worker, getting it back takes far longer than the hash.
+_HASHED_BYTES_MAX: Final = 2047
 
 
 class Closed(Unwind):
@@ -448,4 +450,8 @@ def describe(operation: Operation | Entry) -> str:
 
 def digest(parts: Iterable[str]) -> str:
     """The hash in keys."""
-    return hashlib.sha256("\0".join(parts).encode()).hexdigest()[:32]
+    data = "\0".join(parts).encode()
+    hashed = hashlib.sha256(data[:_HASHED_BYTES_MAX])
+    for start in range(_HASHED_BYTES_MAX, len(data), _HASHED_BYTES_MAX):
+        hashed.update(data[start : start + _HASHED_BYTES_MAX])
+    return hashed.hexdigest()[:32]

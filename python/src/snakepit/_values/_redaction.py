@@ -17,31 +17,36 @@ from snakepit._values._known_secrets import HIDDEN, hide
 _UP_TO_HOST: Final = r"(?:@[^\s/@\"'?,;]*+(?=@))*+(?=@)"
 URL_PASSWORD: Final = re.compile(r"(://[^\s:/@\"']*+:)[^\s/@\"']++" + _UP_TO_HOST)
 # Secrets that have a recognisable form. The first group of each pattern stays visible.
-_PATTERNS: Final = (
+# A pattern is only tried on text that has one of its lowercase words, which are much faster to look for.
+_PATTERNS: Final = {
     re.compile(
         r"(?i)(\bauthorization\\*+[\"']?[ \t]*+[:=][ \t]*+\\*+[\"']?(?:basic|bearer|digest|token)[ \t]++)"
         r"[^\s\"',;\\]++"
-    ),
-    re.compile(r"(?i)(\bbearer[ \t]++)(?=\S*\d)[\w.~+/=-]{6,}+"),
-    re.compile(r"(\bsk-)(?=[A-Za-z_-]{0,40}+\d|\w{12})[\w-]{6,}+"),
-    re.compile(r"(\b(?:hf_|gh[oprsu]_|github_pat_|xox[abps]-|[rs]k_(?:live|test)_|whsec_|AIza))[\w-]{10,}+"),
+    ): ("author",),
+    re.compile(r"(?i)(\bbearer[ \t]++)(?=\S*\d)[\w.~+/=-]{6,}+"): ("bearer",),
+    re.compile(r"(\bsk-)(?=[A-Za-z_-]{0,40}+\d|\w{12})[\w-]{6,}+"): ("sk-",),
+    re.compile(
+        r"(\b(?:hf_|gh[oprsu]_|github_pat_|xox[abps]-|[rs]k_(?:live|test)_|whsec_|AIza))[\w-]{10,}+"
+    ): ("_", "xox", "aiza"),
     # JSON Web Tokens, and the URLs of webhooks.
-    re.compile(r"((?<![\w-])eyJ)[\w-]{8,}+\.[\w-]{8,}+\.[\w-]++"),
-    re.compile(r"(://(?:hooks\.slack\.com/|discord\.com/api/webhooks/|api\.telegram\.org/bot))[\w/:-]++"),
-    re.compile(r"(/bot\d++(?::|%3A))[\w-]{20,}+"),
-    URL_PASSWORD,
-    re.compile(r"(-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----)[^-…]++(?=-----END|…)"),
-)
-# Likely secrets, which ordinary text can resemble.
-_STRICT_PATTERNS: Final = (
+    re.compile(r"((?<![\w-])eyJ)[\w-]{8,}+\.[\w-]{8,}+\.[\w-]++"): ("eyj",),
+    re.compile(r"(://(?:hooks\.slack\.com/|discord\.com/api/webhooks/|api\.telegram\.org/bot))[\w/:-]++"): (
+        "://",
+    ),
+    re.compile(r"(/bot\d++(?::|%3A))[\w-]{20,}+"): ("/bot",),
+    URL_PASSWORD: ("@",),
+    re.compile(r"(-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----)[^-…]++(?=-----END|…)"): ("-----",),
+}
+# With likely secrets, which ordinary text can resemble.
+_STRICT_PATTERNS: Final = _PATTERNS | {
     # A password with a slash, unless it begins like a port.
-    re.compile(r"(://[^\s:/@\"'\[]*+:)(?!\d++[/?#,])(?:(?!://)[^\s@\"'])++" + _UP_TO_HOST),
-    re.compile(r"(?i)(\bauthorization[\"']: [\"'](?:\w++ )?+)[^\n\"'\\]++"),
-    re.compile(r"(?i)([?&](?:key|appid|auth|sig|(?:x-amz-|x-goog-)?signature)=)[^\s&#\"'\\)]++"),
-    re.compile(r"(?i)(\bcookie\\*+[\"']?:[ \t]*+\\*+[\"']?)[\w.-]++=[^\n\"'\\]++"),
-    re.compile(r"(\b(?:http|ws)s?://)[^\s/?#@\"']++(?=@)"),
-    re.compile(r"(?im)((?:^|;) *+pwd *+=)(?:\{(?:[^}\n]|\}\})*+\}?|[^;\n\"']++)"),
-)
+    re.compile(r"(://[^\s:/@\"'\[]*+:)(?!\d++[/?#,])(?:(?!://)[^\s@\"'])++" + _UP_TO_HOST): ("@",),
+    re.compile(r"(?i)(\bauthorization[\"']: [\"'](?:\w++ )?+)[^\n\"'\\]++"): ("author",),
+    re.compile(r"(?i)([?&](?:key|appid|auth|sig|(?:x-amz-|x-goog-)?signature)=)[^\s&#\"'\\)]++"): ("=",),
+    re.compile(r"(?i)(\bcookie\\*+[\"']?:[ \t]*+\\*+[\"']?)[\w.-]++=[^\n\"'\\]++"): ("cook",),
+    re.compile(r"(\b(?:http|ws)s?://)[^\s/?#@\"']++(?=@)"): ("@",),
+    re.compile(r"(?im)((?:^|;) *+pwd *+=)(?:\{(?:[^}\n]|\}\})*+\}?|[^;\n\"']++)"): ("pwd",),
+}
 # A name and the separator before its value, on one line. In text that was quoted twice, quotes have
 # backslashes. Possessive quantifiers keep the time linear.
 _NAMED: Final = re.compile(r"(?<![\w-])([\w-]++)\\*+[\"']?[ \t]*+[:=][ \t]*+")
@@ -49,6 +54,8 @@ _SECRET_NAME: Final = re.compile(
     r"(?i)api[_-]?key|pass(?:word|wd|phrase)|secret(?!ar)|token$"
     r"|(?:access|account|auth|encryption|master|private|signing)[_-]?key$"
 )
+# Lowercase text needs this to have a value with one of those names, or a generated key. It is a quick test.
+_MAYBE_NAMED: Final = re.compile(r"(?:key|pass|secret|token)(?:[^\s:=]{100}|[^\s:=]*+[ \t]*+[:=])")
 # An option of a command line, which may be printed as a list, and the separator before its value.
 _OPTION: Final = re.compile(r"(?<![\w-])(--[\w-]++)(?:[\"'], (?=[\"'][^-])| (?=[^\s-]\S{0,200}?\d))")
 # In text, these are ordinary words. As keys, they name credentials.
@@ -180,10 +187,13 @@ def _redact(text: str, *, is_strict: bool, is_message: bool = False) -> str:
     text = hide(text)
     if not _MAYBE.search(text.lower()):
         return text
-    for pattern in _PATTERNS + _STRICT_PATTERNS if is_strict else _PATTERNS:
-        text = pattern.sub(rf"\1{HIDDEN}", text)
-    text = _remove_named(text, _NAMED, is_strict=is_strict, is_message=is_message)
-    return _remove_named(text, _OPTION, is_strict=True) if is_strict else text
+    folded = text.casefold()
+    for pattern, words in (_STRICT_PATTERNS if is_strict else _PATTERNS).items():
+        if any(map(folded.__contains__, words)):
+            text = pattern.sub(rf"\1{HIDDEN}", text)
+    if _MAYBE_NAMED.search(text.casefold()):
+        text = _remove_named(text, _NAMED, is_strict=is_strict, is_message=is_message)
+    return _remove_named(text, _OPTION, is_strict=True) if is_strict and "--" in text else text
 
 
 def _is_json(text: str) -> bool:

@@ -11,6 +11,7 @@ from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX, canonical
 
 _MORE: Final = "…"
 _VALUE_BYTES_MIN: Final = 64
+_CONTAINERS: Final = (dict, list)
 # Redaction sees this much more of a long text, so that it recognizes a secret at the cut.
 _MARGIN_BYTES: Final = 512
 # The sizes of the lists and maps in one value, by id. Each level would otherwise measure them again.
@@ -44,29 +45,33 @@ def is_own_preview(text: str) -> bool:
 
 def _shorten(value: Any, budget: int, margin: int, known: _Sizes) -> Any:
     if isinstance(value, str):
-        text = value[: budget + margin].encode()[: budget + margin].decode(errors="ignore")
-        return value if text == value else text + _MORE
-    if not isinstance(value, dict | list) or _size(value, known) <= budget:
+        limit = budget + margin
+        text = value[:limit] if value.isascii() else value[:limit].encode()[:limit].decode(errors="ignore")
+        return value if len(text) == len(value) else text + _MORE
+    if not isinstance(value, _CONTAINERS) or _size(value, known) <= budget:
         return value
     items = list(_items(value))
-    share, count = _fair_share(items, budget, known)
-    kept = [_shorten(item, share, margin, known) for item in items[:count]]
-    is_whole = count == len(items)
+    share, sizes = _fair_share(items, budget, known)
+    kept = [
+        item if size <= share else _shorten(item, share, margin, known)
+        for item, size in zip(items, sizes, strict=False)
+    ]
+    is_whole = len(kept) == len(items)
     if isinstance(value, list):
         return kept if is_whole else [*kept, _MORE]
     pairs = dict(zip(kept[::2], kept[1::2], strict=False))
     return pairs if is_whole else {**pairs, _MORE: _MORE}
 
 
-def _fair_share(items: list[Any], budget: int, known: _Sizes) -> tuple[int, int]:
-    """The size to which the large items are cut, and how many items fit. Small ones stay whole."""
+def _fair_share(items: list[Any], budget: int, known: _Sizes) -> tuple[int, list[int]]:
+    """The size to which the large items are cut, and the sizes of those that fit. Small ones stay whole."""
     sizes = []
     spare = budget
     for item in items:
-        size = _size(item, known) + 1
-        if min(size, _VALUE_BYTES_MIN) > spare:
+        size = len(item) + 3 if type(item) is str and item.isascii() else _size(item, known) + 1
+        spare -= size if size < _VALUE_BYTES_MIN else _VALUE_BYTES_MIN  # noqa: FURB136
+        if spare < 0:
             break
-        spare -= min(size, _VALUE_BYTES_MIN)
         sizes.append(size)
     share = budget
     for index, size in enumerate(sorted(sizes)):
@@ -74,19 +79,19 @@ def _fair_share(items: list[Any], budget: int, known: _Sizes) -> tuple[int, int]
         if size > share:
             break
         budget -= size
-    return share, len(sizes)
+    return share, sizes
 
 
 def _size(value: Any, known: _Sizes) -> int:
     """About the size of its JSON. Counting stops once it is too large for a preview."""
     if isinstance(value, str):
         return len(value if value.isascii() else value[:PREVIEW_BYTES_MAX].encode()) + 2
-    if not isinstance(value, dict | list):
+    if not isinstance(value, _CONTAINERS):
         return len(str(value))
     if (size := known.get(id(value))) is None:
         size = 1
         for item in _items(value):
-            size += _size(item, known) + 1
+            size += len(item) + 3 if type(item) is str and item.isascii() else _size(item, known) + 1
             if size > PREVIEW_BYTES_MAX:
                 break
         known[id(value)] = size

@@ -176,6 +176,8 @@ def _is_own_class(kind: type) -> bool:
 def _plain(value: Any, ancestors: tuple[int, ...] = (), *, is_history: bool = False) -> object:
     """What counts of a value. It uses `type`, because `isinstance` would evaluate lazy proxies."""
     kind: Any = type(value)
+    if value is None or (kind is str and is_history and len(ancestors) <= DEPTH_MAX):
+        return value
     if issubclass(kind, datetime) or is_secret(value) or id(value) in ancestors or len(ancestors) > DEPTH_MAX:
         return None
     if issubclass(kind, Enum):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import dataclasses
 import functools
 import pkgutil
 from collections.abc import Callable, Iterator, Mapping
@@ -129,13 +128,9 @@ def threads(*, are_allowed: bool) -> contextlib.AbstractContextManager[None]:
 def isolated(ctx: ai.RunContext[Any]) -> ai.RunContext[Any]:
     """A copy of a context for a workflow's step. Methods that would change the run raise `UserError`."""
     guarded: ai.RunContext[Any] = _resolve(_GUARD_CONTEXT)(ctx, unit_noun="step", container_noun="workflow")
-    return dataclasses.replace(
-        guarded,
-        usage=copy.copy(ctx.usage),
-        messages=list(ctx.messages),
-        _event_stream_buffer=[],
-        _output_submitter=None,
-    )
+    guarded.usage, guarded.messages = copy.copy(ctx.usage), list(ctx.messages)
+    guarded._event_stream_buffer, guarded._output_submitter = [], None
+    return guarded
 
 
 def capability_state(ctx: Any) -> object:

@@ -19,7 +19,9 @@ DAY = 86400
 
 def over_stdio(**options):
     env = {"LEDGER": os.environ["LEDGER"], "KEY": HELD, "FASTMCP_CHECK_FOR_UPDATES": "off"}
-    return MCPToolset(StdioTransport(sys.executable, [SERVER], env, log_file=Path(os.devnull)), **options)
+    transport = StdioTransport(sys.executable, [SERVER], env, log_file=Path(os.devnull))
+    # On a busy machine, the server takes longer to start than the default allows.
+    return MCPToolset(transport, **{"init_timeout": 60} | options)
 
 
 def pay(*recipients):

@@ -4,45 +4,35 @@
 
 mod coverage;
 mod digests;
+mod nodes;
+mod pass;
 mod rewrite;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use futures_util::future::{join_all, ready};
+use futures_util::future::ready;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use snakepit_bucket::{is_backup, open_backup};
-use snakepit_client::{Client, Consistency, EventQuery, Moment, is_member};
+use snakepit_client::{EventQuery, Moment};
 use snakepit_machine::Removal;
 use snakepit_proto::hex;
 use snakepit_report::format::short_hash;
 use snakepit_report::notes::Progress;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::base::{Base, Claims};
-use snakepit_storage::replay::{Replayed, VerifiedHead, continue_in_threads};
-use snakepit_storage::restore::StoppedNodes;
-use snakepit_storage::tree::empty_root;
-use snakepit_storage::{Replay, ReplayError, ReplayedRows, RowsDigest, StoredEvent, loss};
+use snakepit_storage::{Replay, RowsDigest};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use self::coverage::Coverage;
 use self::digests::Digests;
+pub use self::nodes::{diverged_node, running_nodes, stopped_nodes};
+use self::pass::{Pass, replay, spawn_rehash};
 pub use self::rewrite::{VerifiedRewrite, open_longest, verify_rewrite};
 use crate::bases::is_before;
 use crate::batches::Batches;
-use crate::checkpoint::{Checkpoint, NoteError, VerifyingKey};
-use crate::export::unknown_field;
+use crate::checkpoint::Checkpoint;
 use crate::removal::remark;
-use crate::source;
-use crate::source::{Events, LogSource};
-
-/// Time within which a node must respond to a first short request.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time within which a node must get the latest writes. After that, it is verified as far as it is.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::source::{self, Events, LogSource};
 
 /// The state that a node reports, at one position.
 #[derive(Clone, Default)]
@@ -100,244 +90,6 @@ pub struct NodeLog {
     pub lacking_events: u64,
     /// The ids that this removal has named, if the two were compared.
     pub removed_sessions: Vec<String>,
-}
-
-/// The result of one pass over a node's events.
-struct Pass {
-    replayed: Replayed,
-    /// The first unknown field.
-    unknown: Option<String>,
-    coverage: Coverage,
-    read_error: Option<Error>,
-}
-
-/// Read a checkpoint that one of the `keys` has signed. Each is the text of a public key, or the path of a file with it.
-pub fn read_checkpoint(path: &Path, keys: &[String]) -> Result<Checkpoint> {
-    let keys = keys.iter().map(|key| verifying_key(key));
-    let keys = keys.collect::<Result<Vec<_>>>()?;
-    let note = read_note(path)?;
-    let mut results = keys.iter().map(|key| Checkpoint::open(&note, key));
-    let result = results.find(|result| *result != Err(NoteError::Unsigned));
-    result.unwrap_or(Err(NoteError::Unsigned)).map_err(|error| {
-        failed!("{}: {error}", path.display())
-            .hint("get the checkpoint and the key from a source that you trust")
-    })
-}
-
-/// Read a checkpoint file, and restore the line endings of a signed note. PowerShell writes CRLF, and `jq -r` adds a line.
-pub(crate) fn read_note(path: &Path) -> Result<String> {
-    let text = snakepit_proto::text::read(path).map_err(Error::file("read", path))?;
-    Ok(text.trim_ascii_end().replace("\r\n", "\n") + "\n")
-}
-
-fn verifying_key(argument: &str) -> Result<VerifyingKey> {
-    let path = Path::new(argument);
-    let text = match path.exists() {
-        true => snakepit_proto::text::read(path).map_err(Error::file("read", path))?,
-        false => argument.to_owned(),
-    };
-    VerifyingKey::parse(text.trim()).map_err(|error| {
-        Error::usage(format!(
-            "{text}: {error}; hint: use the key that `snakepit log checkpoint -o json` prints"
-        ))
-    })
-}
-
-/// Running nodes: those of the client if the user has named them, or else all members. Each node is in the
-/// result once, although several endpoints may lead to it. A tunnel or a proxy stands for all members, because the user
-/// cannot name those behind it. Each node's state includes all writes that were acknowledged before, or else it gets a fault.
-pub async fn running_nodes(
-    client: &Client,
-    are_named: bool,
-    has_checkpoint: bool,
-    notes: Notes,
-) -> Result<Vec<NodeLog>> {
-    let members = match client.status().await {
-        Ok(status) => status.members,
-        Err(error) if !are_named => return Err(error.into()),
-        Err(_) => Vec::new(),
-    };
-    let count = members.len();
-    let uses_all = !are_named && count > 0;
-    let mut members = client.locate(members).await;
-    members.retain(|(_, reached)| match reached {
-        Ok(reached) => uses_all || reached.client.is_relayed(),
-        Err(_) => uses_all,
-    });
-    let mut clients: Vec<(String, Result<Client>)> = Vec::new();
-    for endpoint in client.endpoints().iter().filter(|_| !uses_all) {
-        // A proxy may send each request to another node, so its members are read by their ids.
-        let is_proxy = |status| members.iter().any(|(member, _)| is_member(&status, member));
-        if members.is_empty() || !client.status_at(endpoint).await.is_ok_and(is_proxy) {
-            clients.push((endpoint.to_string(), Ok(client.at(endpoint)?)));
-        }
-    }
-    for (member, reached) in members {
-        let reached = reached.map_err(|error| Error::unavailable(error.message()));
-        clients.push((member.client_address, reached.map(|node| node.client)));
-    }
-    // A node may lack the last events of the checkpoint for a moment.
-    let at_least_index = match has_checkpoint {
-        true => source::last_index(client).await.unwrap_or(0),
-        false => 0,
-    };
-    let requests = clients.into_iter().map(|(name, client)| async move {
-        let node = async { running_node(client?, at_least_index).await };
-        node.await.unwrap_or_else(|error: Error| NodeLog {
-            name,
-            fault: Some(error),
-            ..Default::default()
-        })
-    });
-    let mut nodes = join_all(requests).await;
-    let mut ids = BTreeSet::new();
-    nodes.retain(|node| node.id == 0 || ids.insert(node.id));
-    if ids.is_empty() {
-        let fault = nodes.into_iter().find_map(|node| node.fault);
-        let reason = fault.map_or(String::new(), |fault| format!(": {}", fault.message));
-        return Err(Error::unavailable(format!("no node answers{reason}")).hint(
-            "pass running nodes with --endpoints, or directories of stopped nodes with --dir",
-        ));
-    }
-    if nodes.len() < count {
-        let verified = nodes.len();
-        tell!(
-            notes,
-            "verifying only {verified} of {count} nodes, because --endpoints does not list the others"
-        );
-    }
-    mark_uncovered(&mut nodes);
-    Ok(nodes)
-}
-
-/// Mark the nodes on which the verification may miss acknowledged writes.
-fn mark_uncovered(nodes: &mut [NodeLog]) {
-    let acknowledged = nodes.iter().filter_map(|node| node.confirmed_index).min();
-    let last = nodes.iter().map(|node| node.state.position).max();
-    let last = last.unwrap_or(0);
-    for node in nodes {
-        let position = node.state.position;
-        let problem = match acknowledged {
-            None => "no leader has confirmed that the node has all acknowledged writes".to_owned(),
-            Some(index) if node.applied_index < index && position < last => {
-                format!(
-                    "the node is behind, so only {position} of {last} events are verified on it"
-                )
-            }
-            Some(_) => continue,
-        };
-        node.loss.get_or_insert(Error::unavailable(problem));
-    }
-}
-
-async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
-    // Computing the digest takes long. The short status request finds out quickly whether the node is reachable.
-    let status = client.with_timeout_at_most(PROBE_TIMEOUT).status().await?;
-    // After a linearizable read, the node has applied every acknowledged write.
-    let reader = client.with_timeout_at_most(CATCH_UP_TIMEOUT);
-    let reader = reader.with_consistency(Consistency::Linearizable);
-    let confirmed_index = source::last_index(&reader).await.ok();
-    let digest = client.digest(at_least_index).await?;
-    let position = digest.position;
-    let root = match position {
-        // The size 0 would ask for all events, including those since the digest.
-        0 => empty_root().to_vec(),
-        size => client.checkpoint(size).await?.root.to_vec(),
-    };
-    let name = format!("{} ({})", digest.node_id, client.endpoint());
-    let source = LogSource::Cluster(client);
-    Ok(NodeLog {
-        id: digest.node_id,
-        name,
-        state: NodeState {
-            position,
-            chain_head: digest.chain_head.to_vec(),
-            root,
-            rows_digest: digest.rows_digest.to_vec(),
-            rows: digest.rows,
-        },
-        early_events: Some(events_between(&source, 1, position)?),
-        source: Some(source),
-        applied_index: digest.applied_index,
-        confirmed_index,
-        loss: status.diverged_nodes.first().copied().map(diverged_node),
-        ..Default::default()
-    })
-}
-
-/// The error about a member with commits that the others have lost.
-pub fn diverged_node(node: u64) -> Error {
-    failed!("node {node} is out of service, because it has committed writes that the other nodes have lost").hint(format!(
-        "keep its data directory; to keep these writes and drop what the others have accepted since, stop all nodes and \
-         run `snakepit restore --config FILE` with that directory alone; to give them up, run `snakepit cluster replace {node}`"
-    ))
-}
-
-/// A backup.
-fn backup(path: &Path, notes: Notes) -> Result<NodeLog> {
-    let backup = open_backup(path).map_err(Error::failed)?;
-    source::warn_left_out(&backup, notes);
-    let head = backup.log_head(0).map_err(Error::failed)?;
-    Ok(NodeLog {
-        name: path.display().to_string(),
-        state: NodeState {
-            position: head.size,
-            chain_head: head.chain_hash.to_vec(),
-            root: head.root.to_vec(),
-            ..Default::default()
-        },
-        source: Some(LogSource::Backup(backup)),
-        ..Default::default()
-    })
-}
-
-/// The stopped nodes and the backups in these directories.
-pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<NodeLog>> {
-    let data_dirs = dirs.iter().filter(|dir| !is_backup(dir));
-    let data_dirs = data_dirs.map(|dir| source::data_dirs(dir));
-    // Equal events up to the shortest log don't show that all nodes have the same commits.
-    let stopped = StoppedNodes::open(&data_dirs.collect::<Result<Vec<_>>>()?.concat());
-    let (conflict, removed) = stopped
-        .map(|nodes| (nodes.check_commits().err(), nodes.removed()))
-        .unwrap_or_default();
-    let mut nodes = Vec::new();
-    for dir in dirs {
-        if is_backup(dir) {
-            nodes.push(backup(dir, notes)?);
-            continue;
-        }
-        for dir in source::data_dirs(dir)? {
-            let store = source::open(&dir)?;
-            let loss = loss::check(&dir).err().map(Error::failed);
-            let loss = loss.filter(|_| !removed.contains(&dir));
-            let (_, root) = store.tree_head();
-            let state = store.with_view(|view| {
-                let (position, chain_head) = view.chain_head()?;
-                let digest = view.rows_digest()?;
-                Ok::<_, std::io::Error>(NodeState {
-                    position,
-                    chain_head: chain_head.to_vec(),
-                    root: root.to_vec(),
-                    rows_digest: digest.hash.to_vec(),
-                    rows: digest.rows,
-                })
-            });
-            let (name, state) = (dir.display().to_string(), state.map_err(Error::failed)?);
-            let source = LogSource::Node(store, dir);
-            nodes.push(NodeLog {
-                name,
-                early_events: Some(events_between(&source, 1, state.position)?),
-                state,
-                source: Some(source),
-                loss,
-                ..Default::default()
-            });
-        }
-    }
-    if let Some(node) = nodes.iter_mut().max_by_key(|node| node.state.position) {
-        node.loss = node.loss.take().or(conflict.map(Error::failed));
-    }
-    Ok(nodes)
 }
 
 /// Verify the logs of these nodes, and set their faults. With `since`, each replay begins at the last base before it.
@@ -551,95 +303,6 @@ async fn verify(
     compare_rows(digest, &node.state)?;
     claims.finish(&replayed.checked).map_err(Error::failed)?;
     Ok(None)
-}
-
-impl Pass {
-    /// Let `check` read the batches. It returns the fields `replayed` and `unknown`.
-    fn over(
-        mut batches: Batches,
-        check: impl FnOnce(&mut dyn FnMut() -> Option<Vec<StoredEvent>>) -> (Replayed, Option<String>),
-    ) -> Self {
-        let mut coverage = Coverage::default();
-        let (replayed, unknown) = check(&mut || {
-            let batch = batches.next()?;
-            batch.iter().for_each(|event| coverage.observe(event));
-            Some(batch)
-        });
-        Self {
-            replayed,
-            unknown,
-            coverage,
-            read_error: batches.error,
-        }
-    }
-}
-
-/// Replay events. The result includes the hash and the root at `positions`, and the first unknown field.
-fn replay(
-    start: Replay,
-    mut next_batch: impl FnMut() -> Option<Vec<StoredEvent>>,
-    positions: &[u64],
-    observe: impl FnMut(&StoredEvent, &ReplayedRows) + Send,
-) -> (Replayed, Option<String>) {
-    let (mut unknown, mut rest) = (None, Vec::new());
-    let next_known_batch = || {
-        let mut batch = unknown.is_none().then(&mut next_batch)??;
-        let mut indexed = batch.iter().enumerate();
-        let found = indexed.find_map(|(index, event)| Some((index, unknown_field(&event.bytes)?)));
-        if let Some((index, field)) = found {
-            unknown = Some(format!("in event {}, {field}", batch[index].position));
-            rest = batch.split_off(index);
-        }
-        Some(batch)
-    };
-    let Replayed {
-        mut checked,
-        mut end,
-    } = continue_in_threads(start, next_known_batch, positions, observe);
-    if unknown.is_some() {
-        let rest = rest
-            .into_iter()
-            .chain(std::iter::from_fn(next_batch).flatten());
-        end = end.and_then(|replay| check_hashes(replay, rest, positions, &mut checked));
-    }
-    (Replayed { checked, end }, unknown)
-}
-
-/// Like [`replay`], but in another thread, and without applying the events.
-fn spawn_rehash(start: Replay, events: Events, positions: Vec<u64>) -> JoinHandle<Pass> {
-    let batches = Batches::new(events);
-    spawn_blocking(move || {
-        Pass::over(batches, |next_batch| {
-            let mut checked = Vec::from_iter((start.position() > 0).then(|| head_of(&start)));
-            let events = std::iter::from_fn(next_batch).flatten();
-            let end = check_hashes(start, events, &positions, &mut checked);
-            (Replayed { checked, end }, None)
-        })
-    })
-}
-
-fn head_of(replay: &Replay) -> VerifiedHead {
-    VerifiedHead {
-        position: replay.position(),
-        chain_head: replay.chain_head(),
-        root: replay.tree_root(),
-    }
-}
-
-/// Continue the chain and the tree of a replay without applying the events.
-fn check_hashes(
-    mut replay: Replay,
-    events: impl Iterator<Item = StoredEvent>,
-    positions: &[u64],
-    checked: &mut Vec<VerifiedHead>,
-) -> Result<Replay, ReplayError> {
-    for event in events {
-        replay.skip(&event)?;
-        if positions.contains(&event.position) {
-            checked.push(head_of(&replay));
-        }
-    }
-    Ok(replay)
 }
 
 fn compare_heads(replay: &Replay, state: &NodeState) -> Result {

@@ -2,12 +2,15 @@
 //!
 //! <https://c2sp.org/tlog-checkpoint>, <https://c2sp.org/signed-note>
 
+mod file;
 mod key;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use snakepit_storage::tree::Hash;
 
+pub use file::read_checkpoint;
+pub(crate) use file::read_note;
 pub use key::{KeyError, SigningKey, VerifyingKey};
 
 /// The origin of a checkpoint, which identifies the log of a cluster.

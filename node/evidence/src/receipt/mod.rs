@@ -21,9 +21,9 @@ use snakepit_storage::tree::leaf_hash;
 
 pub use self::statement::Statement;
 use crate::checkpoint::Checkpoint;
+use crate::checkpoint::read_note;
 use crate::event::put_fields;
 use crate::export::decode_whole;
-use crate::verify::read_note;
 
 /// How a receipt of any format begins.
 const MAGIC: &str = r#"{"format":"snakepit-receipt/"#;

@@ -1,5 +1,6 @@
 use snakepit_client::StoredEvent;
 use snakepit_storage::codec::stored_event::chain;
+use snakepit_storage::tree::empty_root;
 
 use super::*;
 use crate::source::for_replay;

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::json;
+use snakepit_evidence::checkpoint::read_checkpoint;
 use snakepit_evidence::verify::{
-    NodeLog, read_checkpoint, running_nodes, stopped_nodes, verify_all, verify_rewrite,
+    NodeLog, running_nodes, stopped_nodes, verify_all, verify_rewrite,
 };
 use snakepit_evidence::{export, removal};
 use snakepit_local::python;

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import subprocess
 import urllib.request
-import uuid
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -292,9 +291,6 @@ def test_the_series_of_a_real_cluster_fire_the_alerts_about_schedules(check: Che
         wait_until(lambda: sorted(map(bool, values(OVERDUE))) == [False, True])
         # A changed expression keeps the latest of the missed runs. Only a removal drops that one too.
         clock.skip_to_next_minute(cluster)
-        # If the cluster's time jumped during the upload, that would look abandoned.
-        now_s = clock.now_s()
-        wait_until(lambda: client.create_session(uuid.uuid4().hex).info().created_at.timestamp() >= now_s)
         deployer.deploy(release(stuck=("linger", "0-59 * * * *")))
         wait_until(lambda: "schedule stuck of app has dropped the run" in doctor(deployer))
         wait_until(lambda: list(map(bool, values(OVERDUE))) == [True])

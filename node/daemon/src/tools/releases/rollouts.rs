@@ -1,7 +1,7 @@
 //! The leader's side of a rollout: it polls every node's progress, and then completes or aborts the rollout. All state
 //! is in the log, so a new leader simply carries on.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -54,6 +54,8 @@ impl Releases {
         let mut applied = self.replica.group.applied_index();
         let (mut position, mut row) = (0, Arc::<ReleasesRow>::default());
         let (mut term, mut leading_since) = (0, Instant::now());
+        // When this node first saw each upload. The cluster's time can jump, so it doesn't measure timeouts.
+        let mut seen_at = BTreeMap::new();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let latest_position = self.replica.state.head().pools_position;
@@ -70,18 +72,31 @@ impl Releases {
                 (term, leading_since) = (status.term, Instant::now());
             }
             for (pool, candidate) in candidates.iter().filter(|_| status.role == Role::Leader) {
-                self.end_rollout_if_decided(pool, candidate, leading_since.elapsed())
+                let upload = (candidate.rollout.clone(), candidate.updated_ms);
+                let seen = *seen_at.entry(upload).or_insert_with(Instant::now);
+                self.end_rollout_if_decided(pool, candidate, leading_since, seen)
                     .await;
             }
-            if candidates.is_empty() && applied.changed().await.is_err() {
-                return;
+            if candidates.is_empty() {
+                seen_at.clear();
+                if applied.changed().await.is_err() {
+                    return;
+                }
             }
         }
     }
 
-    /// Ends a rollout if its outcome is clear. A member only counts as silent for the time that this node has been the
-    /// leader, `leading_for`.
-    async fn end_rollout_if_decided(&self, pool: &str, candidate: &Release, leading_for: Duration) {
+    /// Ends a rollout if its outcome is clear. A member or an upload only counts as silent for the time that this node has
+    /// been the leader.
+    async fn end_rollout_if_decided(
+        &self,
+        pool: &str,
+        candidate: &Release,
+        leading_since: Instant,
+        uploaded_at: Instant,
+    ) {
+        let leading_for = leading_since.elapsed();
+        let idle_ms = leading_for.min(uploaded_at.elapsed()).as_millis() as u64;
         let mut nodes = self.cluster_progress(pool, &candidate.rollout).await;
         let mut absent_ids: Vec<_> = nodes.iter().map(|node| node.node_id).collect();
         // Don't wait for a member that is down, or is still copying the cluster's data.
@@ -100,8 +115,6 @@ impl Releases {
                 .any(|it| it.node_id == id && !is_in(it, &[RolloutState::Stopping]))
         };
         absent_ids.retain(|id| !takes_part(*id));
-        let now_ms = self.replica.group.now_ms();
-        let idle_ms = now_ms.saturating_sub(candidate.updated_ms);
         let Some((outcome, reason)) = decide(candidate, &nodes, &absent_ids, idle_ms) else {
             return;
         };

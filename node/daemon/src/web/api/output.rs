@@ -35,7 +35,11 @@ impl Output for () {
 
 impl<T: Serialize + JsonSchema> Output for Json<T> {
     fn respond(self, _: Revocation) -> Response {
-        self.into_response()
+        // axum serializes through a writer that is much slower than a `Vec`.
+        match serde_json::to_vec(&self.0) {
+            Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
+            Err(_) => self.into_response(),
+        }
     }
 
     fn describe(generator: &mut SchemaGenerator) -> Value {

@@ -32,6 +32,8 @@ use tonic::{Code, Request, Status, Streaming};
 
 const JOB: &str = "job";
 const UNSENT_MAX: usize = 1024;
+/// The trace context of the workflow's submit.
+const SUBMIT_TRACE: &str = "00-11111111111111111111111111111111-2222222222222222-01";
 
 /// A worker that has received the first attempt of a workflow.
 struct Worker {
@@ -86,7 +88,11 @@ impl Worker {
             ..CommitRequest::default()
         };
         let mut jobs = JobsClient::new(channel);
-        jobs.commit_jobs(request(submit, tokens[1])).await.unwrap();
+        let mut submit = request(submit, tokens[1]);
+        submit
+            .metadata_mut()
+            .insert("traceparent", SUBMIT_TRACE.parse().unwrap());
+        jobs.commit_jobs(submit).await.unwrap();
         loop {
             if let to_worker::Message::Calls(mut calls) = worker.receive().await.unwrap() {
                 worker.call = calls.calls.remove(0);
@@ -320,6 +326,44 @@ async fn the_stream_serves_a_journal_as_the_methods_do() {
     cluster.succeed(&["subject", "erase", "ada"]);
     let outcome = worker.append(worker.step(2)).await;
     assert_eq!(summary(&outcome), ("refused", "no"), "{outcome:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_submitted_job_continues_the_trace_of_its_append_or_else_of_the_call() {
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    cluster.session("s").await;
+    let mut worker = Worker::start(&cluster, 1, "s", ["", ""]).await;
+    let own_trace = "00-33333333333333333333333333333333-4444444444444444-01";
+    for (length, parent, state) in [(0, own_trace, "vendor=1"), (1, "", "")] {
+        let commit = CommitRequest {
+            submits: vec![Submit {
+                name: format!("child-{length}"),
+                tool: "flow".into(),
+                ..Submit::default()
+            }],
+            ..CommitRequest::default()
+        };
+        let append = Append {
+            request_id: format!("submit-{length}"),
+            traceparent: parent.into(),
+            tracestate: state.into(),
+            ..worker.append_of(length, entry("end"), Some(commit))
+        };
+        let outcome = worker.append(append).await;
+        assert_eq!(summary(&outcome), OK, "{outcome:?}");
+    }
+    let events = session_events(&cluster.client(), "s").await;
+    let traces = events.iter().filter_map(|event| match &event.payload {
+        Payload::JobSubmitted(job) if job.name != JOB => Some(
+            ["traceparent", "tracestate"]
+                .map(|key| job.metadata.get(key).map_or("", String::as_str)),
+        ),
+        _ => None,
+    });
+    assert_eq!(
+        Vec::from_iter(traces),
+        [[own_trace, "vendor=1"], [SUBMIT_TRACE, ""]]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

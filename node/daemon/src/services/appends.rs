@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -31,31 +31,19 @@ use super::serve::InFlight;
 use super::{Method, Node, workflows};
 use crate::failure::{Failure, check_length};
 use crate::gate::StreamToken;
-use crate::request::{RequestContext, RequestOptions, ResponseReads, Trail, VerifiedUser};
+use crate::request::{RequestContext, RequestOptions, ResponseReads, VerifiedUser};
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE, TraceContext, keys};
 
 const METHOD: Method = Method::new(jobs_server::SERVICE_NAME, "AppendJournal");
 
-/// Who has opened a worker's stream. The default describes the node's own workers.
-#[derive(Clone, Default)]
-pub(super) struct Sender {
+/// Serves the appends of whoever has opened a worker's stream. The node's own workers have no user, token or peer.
+#[derive(Default)]
+pub(super) struct SenderAppends {
+    /// Weak, because the node owns the pools, which own this service.
+    pub(super) node: Weak<Node>,
     pub(super) user: Option<Arc<VerifiedUser>>,
     pub(super) token: Option<StreamToken>,
     pub(super) peer: Option<SocketAddr>,
-}
-
-impl Node {
-    /// The service for the appends of one sender.
-    pub(super) fn append_service(self: &Arc<Self>, sender: Sender) -> Arc<dyn AppendService> {
-        let node = Arc::downgrade(self);
-        Arc::new(SenderAppends { node, sender })
-    }
-}
-
-struct SenderAppends {
-    /// Weak, because the node owns the pools, which own this service.
-    node: Weak<Node>,
-    sender: Sender,
 }
 
 impl AppendService for SenderAppends {
@@ -67,24 +55,18 @@ impl AppendService for SenderAppends {
     ) -> Option<Arc<dyn AppendSink>> {
         let node = self.node.upgrade()?;
         let mut context = node.replica.context_without_admission(RequestOptions {
-            user: self.sender.user.clone(),
+            user: self.user.clone(),
             call: Some(call_context),
             correlation_id: call.correlation_id.clone(),
             arrays: Arrays::Raw,
             ..RequestOptions::default()
         });
-        context.name = METHOD.name;
-        context.trail = Some(Arc::new(Trail {
-            principal: context.origin.principal.clone(),
-            operation: METHOD.name,
-            peer: self.sender.peer,
-            session: OnceLock::new(),
-        }));
+        METHOD.label(&mut context, self.peer);
         let metadata = |key| call.request.metadata.get(key).map_or("", String::as_str);
         Some(Arc::new(AttemptAppends {
             response_bytes_max: response_bytes_max.min(context.message_bytes_max),
             node,
-            token: self.sender.token.clone(),
+            token: self.token.clone(),
             trace: trace_headers(metadata(TRACEPARENT), metadata(TRACESTATE)),
             context: Mutex::new(context),
         }))

@@ -130,8 +130,11 @@ impl Node {
             activity: activity::Activity::default(),
             last_cancelled_call: Mutex::default(),
         });
-        let appends = node.append_service(appends::Sender::default());
-        node.pools.serve_appends_with(appends);
+        node.pools
+            .serve_appends_with(Arc::new(appends::SenderAppends {
+                node: Arc::downgrade(&node),
+                ..Default::default()
+            }));
         node
     }
 

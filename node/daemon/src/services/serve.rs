@@ -99,6 +99,17 @@ impl Method {
         self.service.starts_with("snakepit.peer.")
     }
 
+    /// Names this method and its caller in a request's context, for errors and the access log.
+    pub(super) fn label(&self, context: &mut RequestContext, peer: Option<SocketAddr>) {
+        context.name = self.name;
+        context.trail = Some(Arc::new(Trail {
+            principal: context.origin.principal.clone(),
+            operation: self.name,
+            peer,
+            session: OnceLock::new(),
+        }));
+    }
+
     /// Starts a request's span. Peer requests get none, because nodes poll each other several times a second.
     pub(super) fn start_span(&self, headers: &HeaderMap) -> RequestSpan {
         if self.is_for_peers() {
@@ -317,13 +328,7 @@ impl Node {
             true => self.context_without_admission(headers, user),
             false => self.context(headers, user)?,
         };
-        context.name = method.name;
-        context.trail = Some(Arc::new(Trail {
-            principal: context.origin.principal.clone(),
-            operation: method.name,
-            peer,
-            session: OnceLock::new(),
-        }));
+        method.label(&mut context, peer);
         if let Some(trace) = span.child_context() {
             context.trace = trace;
         }

@@ -8,7 +8,7 @@ use snakepit_proto::worker::FromWorker;
 use snakepit_proto::worker::worker_service_server::WorkerService;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::appends::Sender;
+use super::appends::SenderAppends;
 use super::{Grpc, Node};
 use crate::failure::unavailable;
 use crate::gate::StreamToken;
@@ -37,7 +37,8 @@ async fn connect(
 ) -> Result<Response<Outgoing>, Status> {
     let user = request.extensions().get::<Arc<VerifiedUser>>().cloned();
     let peer = Remote::address_in(request.extensions());
-    let sender = Sender {
+    let appends = SenderAppends {
+        node: Arc::downgrade(node),
         user: user.clone(),
         token: request.extensions().get::<StreamToken>().cloned(),
         peer,
@@ -50,10 +51,13 @@ async fn connect(
     let record = |status: &Status| {
         Access::at_gate(user.unwrap_or_default(), "Connect", peer).record_error(status);
     };
-    let outgoing = node
-        .pools
-        .admit(applicant, user, node.append_service(sender));
-    Ok(Response::new(outgoing.inspect_err(record)?))
+    let outgoing = node.pools.admit(applicant, user, Arc::new(appends));
+    let bytes_max = node.replica.settings.limits.message_bytes_max;
+    Ok(Response::new(
+        outgoing
+            .inspect_err(record)?
+            .with_message_bytes_max(bytes_max),
+    ))
 }
 
 /// A fleet's worker has only this stream, and exits if its pool is unknown. So a node that is behind sends it to another one.

@@ -1,14 +1,14 @@
 //! Runs the appends of one stream in the task that reads it. So the commands of one message reach the proposer together, the
 //! answers of one commit leave together, and no append needs a task of its own.
 
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use futures_util::future::{BoxFuture, poll_fn};
+use futures_util::StreamExt as _;
+use futures_util::future::{BoxFuture, Join, Ready, join, poll_fn, ready};
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
 use prost::Message as _;
 use snakepit_proto::worker::{Append, AppendOutcome};
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -18,21 +18,8 @@ use crate::connection::Connection;
 use crate::pool::Pool;
 use crate::state::AppendLoad;
 
-/// An append that its sink is working on.
-struct RunningAppend {
-    outcome: BoxFuture<'static, AppendOutcome>,
-    bytes: usize,
-    _token: TaskTrackerToken,
-}
-
-impl Future for RunningAppend {
-    type Output = (AppendOutcome, usize);
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let outcome = self.outcome.poll_unpin(context);
-        outcome.map(|outcome| (outcome, self.bytes))
-    }
-}
+/// An append that its sink is working on, with its size, and the token that holds back the attempt's result.
+type RunningAppend = Join<BoxFuture<'static, AppendOutcome>, Ready<(usize, TaskTrackerToken)>>;
 
 /// The running appends of a stream.
 pub(super) struct Appends<'a> {
@@ -77,11 +64,9 @@ impl<'a> Appends<'a> {
         for admitted in admitted {
             let bytes = admitted.append.encoded_len();
             self.bytes += bytes;
-            self.running.push(RunningAppend {
-                outcome: admitted.sink.append(admitted.append),
-                bytes,
-                _token: admitted.token,
-            });
+            let outcome = admitted.sink.append(admitted.append);
+            self.running
+                .push(join(outcome, ready((bytes, admitted.token))));
         }
         true
     }
@@ -104,7 +89,7 @@ impl<'a> Appends<'a> {
     /// Answer the appends that have ended. Ready when none is left.
     fn poll_all(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let mut outcomes = Vec::new();
-        while let Poll::Ready(Some((outcome, bytes))) = self.running.poll_next_unpin(context) {
+        while let Poll::Ready(Some((outcome, (bytes, _)))) = self.running.poll_next_unpin(context) {
             self.bytes -= bytes;
             outcomes.push(outcome);
         }

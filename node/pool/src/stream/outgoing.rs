@@ -49,6 +49,14 @@ impl Outgoing {
         }
     }
 
+    /// Tell the worker about a server that accepts smaller messages than the pool. A larger one would end the stream.
+    pub fn with_message_bytes_max(mut self, bytes_max: usize) -> Self {
+        if let Some(welcome) = &mut self.welcome {
+            welcome.message_bytes_max = welcome.message_bytes_max.min(bytes_max as u64);
+        }
+        self
+    }
+
     /// Tell the worker of a fleet about its pool's settings.
     pub(crate) fn for_fleet(mut self, different_settings: Vec<String>) -> Self {
         let settings = &self.connection.settings;

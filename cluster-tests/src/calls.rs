@@ -314,6 +314,7 @@ pub fn clean_up(session: &str, force: bool) -> CleanupSessionRequest {
     CleanupSessionRequest {
         session_id: session.into(),
         force,
+        keep_chats: false,
     }
 }
 

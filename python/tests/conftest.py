@@ -15,9 +15,12 @@ from hypothesis import HealthCheck, settings
 import snakepit_bridge_pb2_grpc as service
 from snakepit import LocalCluster
 from snakepit._local import _ports
+from tests.removal.shops import prepare_project
 from tests.removal.sites import Site
+from tests.support.clock import Clock
 from tests.support.fake_bridge import FakeBridge
 from tests.support.fake_node import FakeNode, Link
+from tests.support.machines import Network
 from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import local_cluster
 from tests.support.waiting import Gate
@@ -59,6 +62,25 @@ def reserve_port() -> Iterator[Callable[[], int]]:
 def site(tmp_path: Path, reserve_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     with contextlib.closing(Site(tmp_path, reserve_port, monkeypatch)) as site:
         yield site
+
+
+@pytest.fixture
+def network(tmp_path: Path) -> Iterator[Network]:
+    network = Network(tmp_path)
+    yield network
+    network.close()
+
+
+@pytest.fixture
+def long_ago(tmp_path: Path) -> dict[str, str]:
+    clock = Clock(tmp_path)
+    clock.advance(-100 * 86400)
+    return clock.environment
+
+
+@pytest.fixture
+def shop_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    return prepare_project(tmp_path, monkeypatch)
 
 
 @pytest.fixture

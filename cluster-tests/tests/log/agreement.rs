@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use serde_json::json;
-use snakepit_client::{EventQuery, Registration};
+use snakepit_client::{Deletion, EventQuery, Registration};
 use snakepit_cluster_tests::{Cluster, Load, Spec, audit, eventually, within};
 use snakepit_machine::Payload;
 
@@ -15,7 +15,11 @@ async fn the_log_has_no_gaps_and_gives_the_rows_of_the_nodes() {
     let load = Load::begin(&cluster).await;
     load.progress(200).await;
     load.end_and_check(&cluster).await;
-    cluster.client().end_session("load-b", true).await.unwrap();
+    cluster
+        .client()
+        .end_session("load-b", Deletion::FORCED)
+        .await
+        .unwrap();
     let agreed = cluster.agree().await;
     let events = cluster.verify().await;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use snakepit_client::{CallAnswer, CallRequest, ClientOptions};
+use snakepit_client::{CallAnswer, CallRequest, ClientOptions, Deletion};
 use snakepit_cluster_tests::tools::{Lines, call, definition, in_pool, in_session, run_tool};
 use snakepit_cluster_tests::{Cluster, Spec, audit, eventually};
 use snakepit_machine::{CallRecord, Event, Payload, stored};
@@ -319,7 +319,11 @@ async fn the_end_of_a_call_is_logged_after_its_session_has_ended() {
     let running = tokio::spawn(async move { client.call_tool(hold).await });
     let reader = cluster.client_of(1);
     eventually("the tool runs", || reader.get_variable("s", "x")).await;
-    cluster.client().end_session("s", true).await.unwrap();
+    cluster
+        .client()
+        .end_session("s", Deletion::FORCED)
+        .await
+        .unwrap();
     let answer = tokio::time::timeout(Duration::from_secs(30), running).await;
     let answer = answer.expect("the call ends").unwrap().unwrap().value;
     assert_eq!(answer.outcome, Ok(json!(1_500)));

@@ -203,6 +203,7 @@ async fn empty_and_too_long_names_are_refused() {
         let cleanup = CleanupSessionRequest {
             session_id: id.clone(),
             force: true,
+            keep_chats: false,
         };
         assert_eq!(
             node.cleanup_session(raw::with_request_id(cleanup, "q"))

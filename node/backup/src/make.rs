@@ -3,13 +3,16 @@
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
+use snakepit_bucket::{has_events, is_url, real_path};
 use snakepit_client::Client;
 use snakepit_evidence::bases::RemoteBase;
-use snakepit_evidence::source::blocking;
+use snakepit_evidence::source::{blocking, data_dirs};
+use snakepit_local::Layout;
 use snakepit_machine::wording::without_hint;
 use snakepit_proto::cluster::LogBackupRequest;
 use snakepit_report::notes::Progress;
 use snakepit_report::{Error, Kind, Notes, Result, failed, tell};
+use snakepit_storage::DataDir;
 use snakepit_storage::backup::{BackupRequest, Folder, IndexName, Takeover};
 use snakepit_storage::base::Base;
 use snakepit_storage::file_store::{Store, is_outage};
@@ -38,7 +41,7 @@ pub struct BackupPlan<'a> {
 impl BackupPlan<'_> {
     /// Copy the new events and the keys. A failure of one doesn't keep the other from being copied.
     pub async fn run(&self, client: Client, notes: Notes) -> Result<Copied> {
-        if self.keys.is_some_and(snakepit_bucket::is_url) {
+        if self.keys.is_some_and(is_url) {
             return Err(Error::usage(
                 "keys cannot go to a bucket, because its old versions would undo erasures",
             )
@@ -54,6 +57,10 @@ impl BackupPlan<'_> {
         if !source.history.removals.is_empty() {
             let dir = self.dir.to_owned();
             blocking(move || snakepit_bucket::check_not_nested(&dir)).await?;
+            self.keys
+                .into_iter()
+                .chain([self.dir])
+                .try_for_each(check_outside_clusters)?;
         }
         let is_archive = folder.as_ref().is_ok_and(|it| is_archive(it, &source));
         let events = match folder {
@@ -69,7 +76,7 @@ impl BackupPlan<'_> {
             }
         };
         let keys = match self.keys.zip(settings) {
-            Some((dir, _)) if is_inside(dir, self.dir) => Err(failed!(
+            Some((dir, _)) if real_path(dir).starts_with(real_path(self.dir)) => Err(failed!(
                 "{} is inside the backup, so any copy of the backup could decrypt sealed values, even erased ones",
                 dir.display()
             )
@@ -246,19 +253,35 @@ async fn copy_base(client: &Client, store: Store, notes: Notes) -> Result<Option
     work.await?
 }
 
-/// Whether a path, which need not exist, leads into a directory, also through symbolic links.
-fn is_inside(path: &Path, dir: &Path) -> bool {
-    let path = std::path::absolute(path).unwrap_or_default();
-    let existing = path.ancestors().find_map(|it| it.canonicalize().ok());
-    existing
-        .zip(dir.canonicalize().ok())
-        .is_some_and(|(path, dir)| path.starts_with(dir))
+/// After a removal of history, the operator deletes the directories of the old nodes with everything in them. A place that
+/// has events already may be the cluster's own archive.
+fn check_outside_clusters(place: &Path) -> Result {
+    if is_url(place) || has_events(place).unwrap_or(false) {
+        return Ok(());
+    }
+    let has_node = |dir: &Path| DataDir::new(dir).identity().exists();
+    let is_cluster = |dir: &Path| {
+        Layout::new(Some(dir)).is_ok_and(|layout| layout.record().exists())
+            && data_dirs(dir).is_ok_and(|dirs| dirs.iter().any(|it| has_node(it)))
+    };
+    match real_path(place)
+        .ancestors()
+        .find(|dir| has_node(dir) || is_cluster(dir))
+    {
+        None => Ok(()),
+        Some(dir) => Err(failed!(
+            "{} is inside {}, which holds the data of nodes, and would be deleted with it",
+            place.display(),
+            dir.display()
+        )
+        .hint("choose a place beside it")),
+    }
 }
 
 /// A missing parent is the usual sign of a share that is not mounted.
 fn check_parent(dir: &Path) -> Result {
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    match parent.filter(|parent| !snakepit_bucket::is_url(dir) && !parent.exists()) {
+    match parent.filter(|parent| !is_url(dir) && !parent.exists()) {
         Some(parent) => Err(failed!("{} does not exist", parent.display())
             .hint("check that its disk or share is mounted, or create the directory")),
         None => Ok(()),

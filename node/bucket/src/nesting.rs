@@ -39,7 +39,8 @@ pub fn real_path(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolve = |existing: &Path| {
         let real = existing.canonicalize().ok()?;
-        Some(real.join(path.strip_prefix(existing).ok()?))
+        let rest = path.strip_prefix(existing).ok()?;
+        Some(real.components().chain(rest.components()).collect())
     };
     let real = path.ancestors().find_map(resolve);
     real.unwrap_or(path)

@@ -81,7 +81,7 @@ pub use releases::{
 pub use response::{Indexed, Page};
 pub use resumable::ItemStream;
 pub use schedules::{DeclaredSchedule, ScheduleState, explain_pause};
-pub use session::{NewSession, Session, SessionQuery};
+pub use session::{Deletion, NewSession, Session, SessionQuery};
 pub use stream::{Chunk, ChunkStream};
 pub use tool::{CallAnswer, CallRequest, StreamPosition};
 pub use variable::{Assigned, Assignment, Registration, SetMany, Variable};

@@ -101,6 +101,23 @@ impl From<bridge::GetSessionResponse> for Session {
     }
 }
 
+/// How to delete a session.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Deletion {
+    /// Delete it even if an optimization has locked one of its variables.
+    pub force: bool,
+    /// Keep the chats that agent frameworks have named after it.
+    pub keep_chats: bool,
+}
+
+impl Deletion {
+    /// Ignores locks, and deletes the chats too.
+    pub const FORCED: Self = Self {
+        force: true,
+        keep_chats: false,
+    };
+}
+
 impl Client {
     /// Like [`Client::open_session`], with only a time to live and metadata.
     pub async fn create_session(
@@ -161,18 +178,22 @@ impl Client {
     ///
     /// `Refused` if an optimization of a different owner has locked one of its variables.
     pub async fn delete_session(&self, id: &str) -> Result<Indexed<bool>> {
-        Ok(self.end_session(id, false).await?.map(|count| count > 0))
+        let answer = self.end_session(id, Deletion::default()).await?;
+        Ok(answer.map(|answer| answer.resources_cleaned > 0))
     }
 
-    /// Delete a session, with `force` even if an optimization has locked one of its variables. Returns the number of
-    /// deleted objects: the session, its variables, programs and tools; 0 if the session did not exist.
-    pub async fn end_session(&self, id: &str, force: bool) -> Result<Indexed<u64>> {
+    /// Delete a session. The response counts the session and what it had, and names the chats that were deleted with it.
+    pub async fn end_session(
+        &self,
+        id: &str,
+        deletion: Deletion,
+    ) -> Result<Indexed<bridge::CleanupSessionResponse>> {
         let request = bridge::CleanupSessionRequest {
             session_id: id.to_owned(),
-            force,
+            force: deletion.force,
+            keep_chats: deletion.keep_chats,
         };
-        let answer = self.write(request, rpc!(Bridge::cleanup_session)).await?;
-        Ok(answer.map(|answer| u64::try_from(answer.resources_cleaned).unwrap_or(0)))
+        self.write(request, rpc!(Bridge::cleanup_session)).await
     }
 
     /// Extend the life of a session. Returns false if it does not exist.

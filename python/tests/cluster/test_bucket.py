@@ -239,10 +239,10 @@ def test_history_is_removed_from_one_prefix_into_another(server: Server, site: S
     site.json("backup", old)
     site.stop()
     same = ["--config", site.prepare("same").settings]
-    assert "archive.url" in site.text("restore", old, "--remove-before", "10min", *same, code=1)
+    assert "archive.url" in site.text("restore", old, *site.cut(), *same, code=1)
 
     site.set(SNAKEPIT_ARCHIVE__URL=old.replace("/before?", "/before/2027/new?"))
-    assert "is inside" in site.text("restore", old, "--remove-before", "10min", *same, code=1)
+    assert "is inside" in site.text("restore", old, *site.cut(), *same, code=1)
 
     site.set(SNAKEPIT_ARCHIVE__URL=new)
     site.restore("new", old, "--remove-session", "incident")
@@ -255,7 +255,7 @@ def test_history_is_removed_from_one_prefix_into_another(server: Server, site: S
     ]
 
     site.unset("SNAKEPIT_ARCHIVE__URL")
-    site.restore("newer", new, "--remove-before", "10min")
+    site.restore("newer", new, *site.cut())
     assert re.findall(r"value of (\w+)", site.text("log", "replay", "-o", "json")) == ["kept"]
 
 

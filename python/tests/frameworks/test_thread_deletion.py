@@ -1,6 +1,7 @@
 """Deleting a session removes the threads and histories that are named after it, and nothing else."""
 
 import asyncio
+import json
 import urllib.request
 import uuid
 
@@ -67,15 +68,13 @@ def test_only_the_chats_named_after_the_session_are_deleted(client, form, prefix
     assert len(before - {it.id for it in client.sessions("*")}) == 4
 
 
-def test_a_fork_under_another_id_carries_a_chat_past_the_deletion(nodes):
-    session = new_chat(nodes)
-    thread, copy = f"langgraph/{session.id}", f"copy-{session.id}"
-    stored = nodes.client.session(thread).names()
-    nodes.command("session", "fork", thread, "--at", "0s", "--as", copy)
-    session.delete_session()
-    nodes.command("session", "fork", copy, "--at", "0s", "--as", thread)
-    assert chats(nodes.client, session.id) == ["langgraph"]
-    assert nodes.client.session(thread).names() == stored
+def test_the_cli_can_replace_a_session_without_its_chats_and_reports_those_that_it_deletes(nodes):
+    name = new_chat(nodes).id
+    for source, target in [(name, f"copy-{name}"), (f"copy-{name}", name)]:
+        nodes.command("session", "fork", source, "--at", "0s", "--as", target)
+        assert nodes.command("session", "rm", source, "--keep-chats").split() == ["deleted", source]
+    lines = nodes.command("session", "rm", name).splitlines()
+    assert lines == [f"deleted {folder}{name}" for folder in ("", "langgraph/", "openai-agents/")]
 
 
 def test_nodes_derive_the_same_names_as_the_integrations(nodes):
@@ -123,7 +122,8 @@ def test_a_repeated_http_request_spares_a_new_chat(nodes):
     session = new_chat(nodes)
     url = f"{nodes.cluster.mcp_urls[0].removesuffix('/mcp')}/v1/session?session={session.id}"
     request = urllib.request.Request(url, headers={"Idempotency-Key": uuid.uuid4().hex}, method="DELETE")
-    urllib.request.urlopen(request, timeout=WAIT_S).close()
+    with urllib.request.urlopen(request, timeout=WAIT_S) as response:
+        assert f"langgraph/{session.id}" in json.load(response)["deleted_chats"]
     assert not chats(nodes.client, session.id)
     new_chat(nodes, session.id)
     urllib.request.urlopen(request, timeout=WAIT_S).close()

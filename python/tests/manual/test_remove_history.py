@@ -6,7 +6,6 @@ The tests in removal/ interrupt them.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -15,8 +14,7 @@ from tests.manual.examples import Block, examples_of, read
 from tests.manual.manual import Reader
 from tests.manual.test_remote import PAGE as DEPLOYMENT
 from tests.manual.test_remote import SERVERS, THREE_SERVERS, write_settings
-from tests.removal.shops import add_user, connected_application, prepare_project
-from tests.support.clock import Clock
+from tests.removal.shops import add_user, connected_application
 from tests.support.machines import Machine, Network
 from tests.support.real_nodes import needs_nodes
 
@@ -29,25 +27,6 @@ SHOP = (
     "snakepit session create shop --ttl 365d; "
     "snakepit var set api_key hunter2 -s shop; snakepit var set n 7 -s shop"
 )
-
-
-@pytest.fixture
-def network(tmp_path: Path) -> Iterator[Network]:
-    network = Network(tmp_path)
-    yield network
-    network.close()
-
-
-@pytest.fixture
-def long_ago(tmp_path: Path) -> dict[str, str]:
-    clock = Clock(tmp_path)
-    clock.advance(-100 * 86400)
-    return clock.environment
-
-
-@pytest.fixture
-def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    return prepare_project(tmp_path, monkeypatch)
 
 
 def check_shop(machine: Machine) -> None:
@@ -63,25 +42,28 @@ def check_shop(machine: Machine) -> None:
 @examples_of(PAGE, "Remove a secret from a live session", name="secret")
 @examples_of(PAGE, "Search the log", name="search")
 @examples_of(PAGE, "For auditors", name="audit")
+@examples_of(PAGE, "Delete the old copies", name="deletion")
 def test_one_machine(
     network: Network,
     long_ago: dict[str, str],
-    project: Path,
+    shop_project: Path,
     option: str,
     trial: list[Block],
     examples: list[Block],
     secret: list[Block],
     search: list[Block],
     audit: list[Block],
+    deletion: list[Block],
 ) -> None:
     machine, laptop = network.add("machine", "10.0.0.1"), network.add("laptop", "10.0.0.11")
     reader = Reader({"": machine}, [])
+    machine.run("mkdir -p disk .local/state/snakepit; ln -s ~/disk .local/state/snakepit/default")
     machine.run("snakepit cluster up --address 10.0.0.1 --nodes 3 --workers 0 --detach", environment=long_ago)
-    machine.run(SHOP)
+    machine.run(f"{SHOP}; snakepit session create langgraph/shop --meta 'thread_id=\"shop\"'")
     for block in secret:
         reader.type(block.text)
     machine.run("snakepit cluster down; snakepit cluster up --detach")
-    machine.run(f"snakepit deploy {project}")
+    machine.run(f"snakepit deploy {shop_project}")
     machine.run("snakepit log checkpoint > saved.checkpoint; cp .local/state/snakepit/default/cluster.pub .")
     with connected_application(laptop, add_user(machine)):
         for block in (*trial, *examples, *search):
@@ -89,17 +71,20 @@ def test_one_machine(
     assert "VariableRegistered" in machine.run("snakepit log search hunter2 --dir .local/state/snakepit/old")
     check_shop(machine)
     assert machine.run("snakepit var get n -s shop") == "7\n"
-    machine.run("cp -a .local/state/snakepit/old old")
-    for block in audit:
+    machine.run("snakepit session show langgraph/shop")
+    assert "would be deleted with" in machine.run("! snakepit backup .local/state/snakepit/old/new 2>&1")
+    machine.run("mv .local/state/snakepit/old old")
+    for block in (*audit, *deletion):
         reader.type(block.text)
+    machine.run("test ! -e disk -a ! -L old")
 
 
 @OPTIONS
 @examples_of(PAGE, "With systemd")
 def test_three_servers(
-    network: Network, long_ago: dict[str, str], project: Path, option: str, examples: list[Block]
+    network: Network, long_ago: dict[str, str], shop_project: Path, option: str, examples: list[Block]
 ) -> None:
-    reader = start_servers(network, long_ago, project)
+    reader = start_servers(network, long_ago, shop_project)
     laptop = reader.machines["laptop"]
     with connected_application(laptop, add_user(laptop)):
         for block in examples:

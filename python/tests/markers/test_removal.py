@@ -146,8 +146,8 @@ def test_each_marker_is_gone_or_its_kind_is_named(site):
 
     for name, days, option, gone in [
         ("incident", 0, ["--remove-session", session.id, "--remove-session", "other"], OF_SESSION),
-        ("policy", 0, ["--remove-before", "10min"], OF_SESSION | OLD),
-        ("later", 8, ["--remove-before", "10min"], OF_SESSION | OLD | WEEK_OLD),
+        ("policy", 0, ["--remove-before", "0s"], OF_SESSION | OLD),
+        ("later", 8, ["--remove-before", "0s"], OF_SESSION | OLD | WEEK_OLD),
     ]:
         site.clock.advance(days * 86400)
         output = site.text("restore", "old-backup", *option, "--dry-run")

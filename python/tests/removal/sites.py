@@ -7,6 +7,7 @@ import json
 import os
 import subprocess
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -89,6 +90,11 @@ class Site:
             node.kill()
         self.clock.advance(OUTAGE_S)
         return [node.data for node in nodes]
+
+    def cut(self, *, days: int = 0) -> tuple[str, str]:
+        """The option for a cut ten minutes and some days ago, however old the source is."""
+        cut_s = self.clock.now_s() - 600 - days * 86400
+        return "--remove-before", datetime.fromtimestamp(cut_s, UTC).isoformat()
 
     def restore(self, name: str, *words: object) -> Any:
         """Restore a node, and start it. Returns the command's result."""

@@ -11,9 +11,8 @@ import pytest
 from tests.manual.examples import read
 from tests.manual.manual import commands
 from tests.manual.test_remove_history import PAGE, SHOP, start_servers
-from tests.removal.shops import add_user, connected_application, prepare_project
+from tests.removal.shops import add_user, connected_application
 from tests.removal.test_interruptions import attempt
-from tests.support.clock import Clock
 from tests.support.kubectl import NAMESPACE, PODS
 from tests.support.machines import ROOT, Machine, Network
 from tests.support.real_nodes import needs_nodes
@@ -23,18 +22,6 @@ pytestmark = needs_nodes
 
 VOLUME = "/var/lib/snakepit"
 KEY = "--node-key /run/secrets/snakepit/node.key"
-
-
-@pytest.fixture
-def long_ago(tmp_path: Path) -> dict[str, str]:
-    clock = Clock(tmp_path)
-    clock.advance(-100 * 86400)
-    return clock.environment
-
-
-@pytest.fixture
-def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    return prepare_project(tmp_path, monkeypatch)
 
 
 def steps(heading: str) -> list[str]:
@@ -77,9 +64,9 @@ def check_cluster(laptop: Machine) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_systemd(project: Path, network: Network, long_ago: dict[str, str]) -> None:
+def test_systemd(shop_project: Path, network: Network, long_ago: dict[str, str]) -> None:
     pause, stop, move, move_checkpoints, copy, restore, verify, start, add, resume = steps("With systemd")
-    reader = start_servers(network, long_ago, project)
+    reader = start_servers(network, long_ago, shop_project)
     (a, b, c), laptop = reader.servers, reader.machines["laptop"]
     with connected_application(laptop, add_user(laptop)):
         kill(laptop, pause)
@@ -146,12 +133,12 @@ def start_pods(network: Network, long_ago: dict[str, str], project: Path) -> tup
 
 
 @pytest.mark.timeout(600)
-def test_kubernetes(project: Path, network: Network, long_ago: dict[str, str]) -> None:
+def test_kubernetes(shop_project: Path, network: Network, long_ago: dict[str, str]) -> None:
     """With a stand-in for kubectl. kubernetes/test_manual.py follows the page on a real cluster."""
     pause, delete, render, idle, wait, move, copy, restore, verify, apply, replace, ready, resume = steps(
         "On Kubernetes"
     )
-    (first, _, third), laptop = start_pods(network, long_ago, project)
+    (first, _, third), laptop = start_pods(network, long_ago, shop_project)
     with connected_application(laptop, add_user(laptop)):
         # Each of these can be repeated.
         for command in (pause, delete, render, idle, wait):

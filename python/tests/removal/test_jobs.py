@@ -45,14 +45,14 @@ def test_finished_jobs_are_gone_and_open_ones_finish_once(site: Site) -> None:
         wait_until(lambda: "waits for a timer" in sleeper.status().reason)
     [old] = site.stop()
     assert in_files(GONE, old) == GONE
-    early = site.json("restore", old, "--remove-before", "10min", "--dry-run")["removal"]
+    early = site.json("restore", old, *site.cut(), "--dry-run")["removal"]
     assert (early["removed"]["jobs"], early["kept"]["finished_jobs"]["recent"]) == (0, 104)
 
     site.clock.advance(8 * DAY_S)
-    output = site.text("restore", old, "--remove-before", "7d", "--dry-run")
+    output = site.text("restore", old, *site.cut(days=7), "--dry-run")
     assert "of 103 finished jobs" in output
     assert "kept 1 finished job" in output
-    site.restore("new", old, "--remove-before", "7d")
+    site.restore("new", old, *site.cut(days=7))
     site.json("log", "verify", "--rewrite-of", old)
     session = sleeper.id.partition("@")[2]
     assert "EventRemoved" in get(site, f"/log?session={session}")
@@ -108,7 +108,7 @@ def test_a_workflow_keeps_the_existing_job_that_its_submit_has_found(site: Site)
         wait_until(lambda: greeting.status().state == "waiting")
     [old] = site.stop()
     site.clock.advance(8 * DAY_S)
-    assert site.restore("new", old, "--remove-before", "7d")["removal"]["removed"]["jobs"] == 1
+    assert site.restore("new", old, *site.cut(days=7))["removal"]["removed"]["jobs"] == 1
     with site.connect() as client:
         client.resume_jobs()
         assert client.job(greeting.id).result(WAIT_S) == "ann"

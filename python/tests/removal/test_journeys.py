@@ -153,7 +153,7 @@ def test_a_busy_shop_is_rewritten_twice(site: Site) -> None:
         expected = contents(client), go_on(client)
     site.stop()
 
-    first = site.restore("new", *old[1:], "--remove-before", "10min")
+    first = site.restore("new", *old[1:], *site.cut())
     assert digests(*old) == before
     assert first["removal"]["removed"]["sessions"] > len(ENDED)
     site.grow("new")
@@ -223,7 +223,7 @@ def test_clients_continue_and_old_nodes_are_fenced(site: Site) -> None:
         kept["x"] = 1
         with kept.watch("x") as updates:
             assert next(updates).value == 1
-            site.restore("new", *site.stop(), "--remove-before", "10min")
+            site.restore("new", *site.stop(), *site.cut())
             kept["x"] = 2
             assert next(updates).value == 2
     site.unset("SNAKEPIT_LISTEN__WEB")

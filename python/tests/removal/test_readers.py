@@ -67,7 +67,7 @@ def test_each_reader_says_that_history_was_removed(site: Site, caplog: pytest.Lo
         *_, seen = client.log(session="kept")
     assert "removed_before" not in json.loads(get(site, "/v1/events"))
     site.json("log", "export", "--session", "gone", "--out", "earlier.jsonl")
-    record = site.restore("new", *site.stop(), "--remove-before", "10min")["removal"]["record"]
+    record = site.restore("new", *site.stop(), *site.cut())["removal"]["record"]
     site.json("backup", "new-backup")
     site.prepare("unused")
 

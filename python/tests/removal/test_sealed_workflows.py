@@ -24,7 +24,7 @@ def test_a_sealed_workflow_keeps_the_jobs_that_it_may_have_read(site: Site) -> N
         client.submit("mail", to="bob").result(WAIT_S)
     [old] = site.stop()
     site.clock.advance(8 * DAY_S)
-    removal = site.restore("new", old, "--remove-before", "7d")["removal"]
+    removal = site.restore("new", old, *site.cut(days=7))["removal"]
     site.json("log", "verify", "--rewrite-of", old)
     with site.connect() as client:
         client.resume_jobs()

@@ -22,6 +22,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -37,7 +38,8 @@ from bench_lib.singles.shop import BATCH, session_id
 from bench_lib.systems.snakepit import PROJECT
 from bench_lib.systems.talk import SCRIPTS
 
-REMOVAL = ("--remove-before", "1h")
+# A period would count back from the end of the old cluster, whose clock is behind.
+REMOVAL = ("--remove-before", (datetime.now(UTC) - timedelta(hours=1)).isoformat())
 DAY_MS = 86_400_000
 # Finished jobs stay for seven days, whatever the cut.
 DAYS_BEHIND = 8

@@ -123,7 +123,7 @@ pub struct Restored {
     /// left out. The source lacks them, and some may be from before the requested time.
     pub left_out_before: u64,
     /// Whether acknowledged writes may be missing, because too few data directories were given, or because the source is
-    /// a continuous backup.
+    /// a backup, which can't know of later writes.
     pub may_lack_writes: bool,
     /// The data directories whose Raft logs have lost writes.
     pub shortened_logs: Vec<PathBuf>,
@@ -235,8 +235,8 @@ fn attempt(
             .filter(|it| !(1..=time_ms).contains(&it.rank));
         restored.left_out_before = earlier.map_or(0, |it| it.left_out);
     }
-    if let RestoreSource::Backup(backup) = source {
-        restored.may_lack_writes = backup.manifest().interval_s > 0 && restored.left_out == 0;
+    if matches!(source, RestoreSource::Backup(_)) {
+        restored.may_lack_writes = restored.left_out == 0;
     }
     restored.unread = std::mem::take(&mut later.unread);
     let first = first_event(source, node, options, &identity, &restored)?;

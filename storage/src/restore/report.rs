@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::PathBuf;
 
 use serde::Serialize;
 use snakepit_machine::{Event, Payload, Postponement, Removal, Rows, RowsExt as _};
@@ -19,6 +20,10 @@ const IDS_BYTES_MAX: usize = 4 << 20;
 /// What a restore has removed, and what it has kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rewrite {
+    /// What was to be removed.
+    pub scope: Scope,
+    /// Where the source's files are. The caller sets this, except in a dry run.
+    pub old_copies: Vec<PathBuf>,
     /// The record in the new log; `None` if nothing was old enough, so that the log is unchanged.
     pub record: Option<Removal>,
     /// What is gone.
@@ -274,6 +279,7 @@ impl<'a> Tally<'a> {
             }
             io::Result::Ok(())
         })?;
+        self.result.scope = scope.clone();
         Ok(self.result)
     }
 }

@@ -10,9 +10,9 @@ use crate::backup::Backup;
 use crate::codec::StoredEvent;
 use crate::error::invalid_input;
 use crate::lineage::History;
-use crate::replay;
 use crate::state_store::events::READ_BYTES;
 use crate::state_store::past::{continues, last_at};
+use crate::{EntryPayload, replay};
 
 /// All events of a cluster.
 pub enum RestoreSource {
@@ -85,6 +85,29 @@ impl RestoreSource {
             Self::Backup(backup) => backup.manifest().position,
             Self::Nodes(nodes) => nodes.position(),
         }
+    }
+
+    /// The cluster's time at the end of the source, milliseconds since 1970. Damage can only make it earlier, and is left for
+    /// the restore to report.
+    pub fn end_ms(&self) -> u64 {
+        let mut end_ms = self.event(self.position()).map_or(0, |last| last.time_ms);
+        match self {
+            Self::Backup(backup) => {
+                let time = backup.manifest().time.parse::<jiff::Timestamp>();
+                let time_ms = time.ok().and_then(|it| it.as_millisecond().try_into().ok());
+                end_ms = end_ms.max(time_ms.unwrap_or(0));
+            }
+            // A killed node has its last writes only in the Raft log.
+            Self::Nodes(nodes) => drop(nodes.visit_log(|entries| {
+                for entry in entries {
+                    if let EntryPayload::Proposal(proposal) = entry.payload {
+                        end_ms = end_ms.max(proposal.time_ms);
+                    }
+                }
+                Ok(())
+            })),
+        }
+        end_ms
     }
 
     /// Read at most `limit` events from a position on; empty after the last one.

@@ -37,7 +37,7 @@ impl Life {
             *spec = spec.clone().set("audit.archive_dir", archive);
         }
         let had_backups = !std::mem::take(&mut self.backups).is_empty();
-        let option = self.pick(&[["--remove-before", "10min"], ["--remove-session", &name]]);
+        let option = self.pick(&[["--remove-before", "0s"], ["--remove-session", &name]]);
         self.restore_after(directories, Source::Majority, &option)
             .await;
 

@@ -111,14 +111,13 @@ impl Life {
         let _ = fs::remove_dir_all(moved);
         let warns = restored["may_lack_writes"] == true;
         match source {
-            Source::Minority if !goes_back => {
-                assert!(
-                    warns,
-                    "a restore from a minority does not say that writes may be missing"
-                );
+            Source::Majority => {
+                assert!(!warns, "a complete restore says that writes may be missing")
             }
-            Source::Minority => {}
-            _ => assert!(!warns, "a complete restore says that writes may be missing"),
+            _ => assert!(
+                warns || goes_back,
+                "a restore from a minority or a backup does not say that writes may be missing"
+            ),
         }
 
         let copies = with_keys.then_some(&self.key_copies);

@@ -126,7 +126,7 @@ impl OldData {
             // These nodes could form a quorum of their own. Once replaced, they stop when they reach the new node.
             plan.purpose = Purpose::Replace;
         }
-        let (scope, is_backup) = (plan.remove.clone(), self.source.moment.is_some());
+        let is_backup = self.source.moment.is_some();
         let restored = plan.run(self.source, settings, notes).await?;
         tell!(
             notes,
@@ -135,13 +135,13 @@ impl OldData {
             restored.sessions,
             without_fraction(&time(restored.time_ms))
         );
-        if let Some(report) = RemovalReport::of(scope.as_ref(), &restored, false) {
+        if let Some(report) = RemovalReport::of(&restored, false) {
             for line in report.lines() {
                 tell!(notes, "{line}");
             }
             report.advise(is_backup, notes);
         }
-        if !restored.removed_pools.is_empty() && (scope.is_some() || !is_backup) {
+        if !restored.removed_pools.is_empty() && (restored.rewrite.is_some() || !is_backup) {
             tell!(
                 notes,
                 "warning: --workers 0 has removed these pools: {}\nhint: deploy them again, or repeat the restore without that option",

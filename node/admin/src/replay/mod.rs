@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 use prost::Message as _;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
-use snakepit_client::{CallAnswer, Client, EventQuery, Moment, bytes_to_json};
+use snakepit_client::{CallAnswer, Client, Deletion, EventQuery, Moment, bytes_to_json};
 use snakepit_evidence::journal::{Journal, journal};
 use snakepit_evidence::removal;
 use snakepit_evidence::source::decoded;
@@ -103,7 +103,7 @@ impl Replay {
         let session = request.session_id.clone();
         let answer = client.call_recorded(request).await;
         if !session.is_empty()
-            && let Err(error) = client.end_session(&session, true).await
+            && let Err(error) = client.end_session(&session, Deletion::FORCED).await
         {
             tell!(
                 self.notes,

@@ -8,6 +8,25 @@ use snakepit_machine::wording::without_hint;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::DataDir;
 
+/// The directories that hold the files of stopped nodes. Deleting a symbolic link would leave them, so these are its targets.
+pub(super) fn real_directories(sources: &[PathBuf], data_dirs: &[PathBuf]) -> Vec<PathBuf> {
+    let parts = data_dirs.iter().map(DataDir::new);
+    let parts = parts.flat_map(|it| {
+        [
+            it.raft(),
+            it.state(),
+            it.snapshots(),
+            it.archive(),
+            it.keys(),
+        ]
+    });
+    let all = sources.iter().chain(data_dirs).cloned().chain(parts);
+    let mut real = Vec::from_iter(all.map(|path| real_path(&path)));
+    real.sort();
+    real.dedup_by(|inner, outer| inner.starts_with(outer));
+    real
+}
+
 /// Check the settings of the new node against the sources of the restore, and against other logs.
 pub(super) fn check(settings: &Settings, sources: &[PathBuf], notes: Notes) -> Result {
     let own_archive = DataDir::new(&settings.node.data_dir).archive();
@@ -33,7 +52,7 @@ pub(super) fn check(settings: &Settings, sources: &[PathBuf], notes: Notes) -> R
 }
 
 fn check_outside(setting: &str, place: &Path, sources: &[PathBuf]) -> Result {
-    let contains = |source: &&PathBuf| real_path(place).starts_with(real_path(source));
+    let contains = |source: &&PathBuf| real_path(place).starts_with(source);
     match sources.iter().find(contains).filter(|_| !is_url(place)) {
         None => Ok(()),
         Some(source) => Err(failed!(

@@ -10,7 +10,7 @@ mod removal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use snakepit_bucket::{is_backup, open_for_command};
+use snakepit_bucket::{is_backup, is_url, open_for_command, real_path};
 use snakepit_client::Moment;
 use snakepit_config::Settings;
 use snakepit_evidence::bases::warn_skipped;
@@ -23,14 +23,13 @@ use snakepit_report::notes::Progress;
 use snakepit_report::{Error, Notes, Result, tell};
 use snakepit_storage::DataDir;
 use snakepit_storage::file_store::Opener;
-use snakepit_storage::removal::Scope;
 use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step, StoppedNodes,
 };
 
 pub use self::owner::FileOwner;
 pub use self::rehearsal::rehearse;
-pub use self::removal::RemovalReport;
+pub use self::removal::{OldHistory, RemovalReport};
 
 /// Maximum number of names in a note. The JSON output has all.
 const NAMES_MAX: usize = 20;
@@ -43,8 +42,8 @@ pub struct OldEvents {
     pub moment: Option<String>,
     /// Folders with the keys of the old nodes.
     keys: Vec<PathBuf>,
-    /// The sources, as the user has named them.
-    paths: Vec<PathBuf>,
+    /// Where the source's files are, without symbolic links.
+    places: Vec<PathBuf>,
 }
 
 impl OldEvents {
@@ -61,11 +60,16 @@ impl OldEvents {
             }
             let backup = backup_at(path, at.unwrap_or(Moment::Now), notes)?;
             warn_left_out(&backup, notes);
+            let place = PathBuf::from(backup.folder().store().locate(""));
             return Ok(Self {
                 moment: Some(backup.manifest().time.clone()),
                 events: RestoreSource::Backup(backup),
                 keys: Vec::new(),
-                paths: paths.to_vec(),
+                places: vec![if is_url(&place) {
+                    place
+                } else {
+                    real_path(&place)
+                }],
             });
         }
         let dirs = paths.iter().map(|path| data_dirs(path));
@@ -77,8 +81,12 @@ impl OldEvents {
             events: RestoreSource::Nodes(nodes.with_opener(&opener)),
             moment: None,
             keys: dirs.iter().map(|dir| DataDir::new(dir).keys()).collect(),
-            paths: paths.to_vec(),
+            places: destinations::real_directories(paths, &dirs),
         })
+    }
+
+    fn is_one_off_backup(&self) -> bool {
+        matches!(&self.events, RestoreSource::Backup(backup) if backup.manifest().interval_s == 0)
     }
 }
 
@@ -110,7 +118,7 @@ pub struct RestorePlan {
     /// Whether the restored cluster replaces the old one.
     pub purpose: Purpose,
     /// The old history to remove.
-    pub remove: Option<Scope>,
+    pub remove: Option<OldHistory>,
 }
 
 impl RestorePlan {
@@ -121,8 +129,12 @@ impl RestorePlan {
         settings: Settings,
         notes: Notes,
     ) -> Result<Restored> {
-        if self.remove.is_some() {
-            let (settings, sources) = (settings.clone(), source.paths.clone());
+        let remove = self
+            .remove
+            .as_ref()
+            .map(|it| it.scope(&source.events, notes));
+        if remove.is_some() {
+            let (settings, sources) = (settings.clone(), source.places.clone());
             let check = move || destinations::check(&settings, &sources, notes);
             tokio::task::spawn_blocking(check)
                 .await
@@ -134,7 +146,7 @@ impl RestorePlan {
             purpose: old_cluster::check(&source.events, &settings, self.purpose, notes).await?,
             erased: keys::erased(self.keys.as_deref(), &source.events)?,
             leaves_events: settings.archive.local_bytes_max > 0,
-            remove: self.remove.clone(),
+            remove,
         };
         if let (Some(restore::Moment::TimeMs(time_ms)), Some(end)) = (options.until, &source.moment)
             && time(time_ms) > *end
@@ -146,7 +158,7 @@ impl RestorePlan {
             );
         }
         let (is_backup, leaves_events) = (source.moment.is_some(), options.leaves_events);
-        let archive = settings.archive.url.clone();
+        let (archive, is_one_off) = (settings.archive.url.clone(), source.is_one_off_backup());
         let place = match &source.events {
             RestoreSource::Backup(backup) => backup.folder().store().locate(""),
             RestoreSource::Nodes(_) => "the old cluster's archive".into(),
@@ -155,7 +167,7 @@ impl RestorePlan {
             self.run_blocking(source, &settings, options, notes)
         });
         let restored = work.await.map_err(Error::failed)??;
-        report(&restored, is_backup, notes);
+        report(&restored, (is_backup, is_one_off), notes);
         if restored.in_archive > 0 && !leaves_events {
             tell!(
                 notes,
@@ -191,9 +203,10 @@ impl RestorePlan {
             purpose: Purpose::Copy,
             erased: keys::erased(self.keys.as_deref(), &source.events)?,
             leaves_events: false,
-            remove: self.remove,
+            remove: self.remove.map(|it| it.scope(&source.events, notes)),
         };
-        let (is_backup, source) = (source.moment.is_some(), source.events);
+        let kind = (source.moment.is_some(), source.is_one_off_backup());
+        let source = source.events;
         let cluster_id = source.cluster_id().to_owned();
         let work = move |node: &FirstNode, proceed: &rehearsal::Proceed<'_>| {
             let mut progress = progress(source.position(), notes);
@@ -209,7 +222,7 @@ impl RestorePlan {
             schedules: 0,
             ..restored.clone()
         };
-        report(&told, is_backup, notes);
+        report(&told, kind, notes);
         Ok(restored)
     }
 
@@ -253,7 +266,10 @@ impl RestorePlan {
             }
             Ok(())
         });
-        let restored = restored.map_err(Error::failed)?;
+        let mut restored = restored.map_err(Error::failed)?;
+        if let Some(rewrite) = &mut restored.rewrite {
+            rewrite.old_copies = source.places;
+        }
         if let Some(owner) = owner {
             owner.give(&node.dir, notes);
         }
@@ -265,7 +281,7 @@ impl RestorePlan {
 }
 
 /// Say what differs from the restored moment, and what is missing.
-fn report(restored: &Restored, is_backup: bool, notes: Notes) {
+fn report(restored: &Restored, (is_backup, is_one_off): (bool, bool), notes: Notes) {
     if !restored.gaps.is_empty() {
         let gaps = restored.gaps.iter();
         let gaps = Vec::from_iter(gaps.map(|(first, last)| format!("{first} to {last}")));
@@ -339,14 +355,15 @@ fn report(restored: &Restored, is_backup: bool, notes: Notes) {
             dir.display()
         );
     }
-    if restored.may_lack_writes && is_backup {
+    // Nobody expects a one-off backup to have later writes.
+    if restored.may_lack_writes && is_backup && !is_one_off {
         tell!(
             notes,
             "warning: the source is a continuous backup, which ends with event {} of {}; if the cluster accepted writes after its last upload, they are missing",
             restored.events,
             time(restored.time_ms)
         );
-    } else if restored.may_lack_writes {
+    } else if restored.may_lack_writes && !is_backup {
         tell!(
             notes,
             "warning: the latest writes may be missing, because the sources do not include a majority of the data directories with complete logs\nhint: if you have other data directories, pass them too; if a backup is more recent, restore that instead"

@@ -1,10 +1,14 @@
 //! Restores that remove old history: their checks, their dry run, and what they tell the operator.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value as Json, json};
+use snakepit_client::clock;
 use snakepit_report::format::{counted, time, without_fraction};
+use snakepit_report::times::Time;
 use snakepit_report::{Notes, tell};
 use snakepit_storage::removal::Scope;
-use snakepit_storage::restore::{KeptJobs, Restored, Rewrite};
+use snakepit_storage::restore::{KeptJobs, RestoreSource, Restored, Rewrite};
 
 use super::some_of;
 
@@ -22,37 +26,73 @@ const SURVIVORS: [&str; 8] = [
 /// What also survives if only some sessions are removed.
 const OTHER_SESSIONS: &str = "all other sessions, jobs and calls without a session, and global programs, even if they have ended";
 
+/// The history to remove.
+#[derive(Debug)]
+pub enum OldHistory {
+    /// Everything that ended before this time.
+    Before(Time),
+    /// The sessions with these ids.
+    Sessions(BTreeSet<String>),
+}
+
+impl OldHistory {
+    pub(super) fn scope(&self, source: &RestoreSource, notes: Notes) -> Scope {
+        let before_ms = match *self {
+            Self::Sessions(ref ids) => return Scope::of_sessions(ids.clone()),
+            Self::Before(Time::At(time_ms)) => time_ms,
+            // Events have the cluster's time. If that lags this machine's, they are younger than they look here.
+            Self::Before(period) => {
+                let now_ms = clock::now_ms().min(source.end_ms() + 1);
+                let end = without_fraction(&time(now_ms));
+                tell!(
+                    notes,
+                    "the period counts back from {end}, when the source ends; for another cut, pass a date"
+                );
+                period.ms(now_ms)
+            }
+        };
+        Scope {
+            before_ms,
+            ..Scope::default()
+        }
+    }
+}
+
 /// What a restore has removed and kept, for people and for programs.
 pub struct RemovalReport<'a> {
-    scope: &'a Scope,
     rewrite: &'a Rewrite,
     is_dry_run: bool,
 }
 
 impl<'a> RemovalReport<'a> {
     /// `None` unless the restore had a scope.
-    pub fn of(scope: Option<&'a Scope>, restored: &'a Restored, is_dry_run: bool) -> Option<Self> {
+    pub fn of(restored: &'a Restored, is_dry_run: bool) -> Option<Self> {
         Some(Self {
-            scope: scope?,
             rewrite: restored.rewrite.as_ref()?,
             is_dry_run,
         })
     }
 
     fn survivors(&self) -> impl Iterator<Item = &'static str> {
-        let others = (!self.scope.sessions.is_empty()).then_some(OTHER_SESSIONS);
+        let others = (!self.rewrite.scope.sessions.is_empty()).then_some(OTHER_SESSIONS);
         others.into_iter().chain(SURVIVORS)
+    }
+
+    fn old_copies(&self) -> Vec<String> {
+        let places = self.rewrite.old_copies.iter();
+        places.map(|place| place.display().to_string()).collect()
     }
 
     /// The field `removal` of the JSON output.
     pub fn json(&self) -> Json {
         json!({
-            "before": time(self.scope.before_ms),
+            "before": time(self.rewrite.scope.before_ms),
             "events": self.rewrite.removed.events(),
             "record": self.rewrite.record,
             "removed": self.rewrite.removed,
             "kept": self.rewrite.kept,
             "rate_limited_sessions": self.rewrite.rate_limited_sessions,
+            "old_copies": self.old_copies(),
             "survives": Vec::from_iter(self.survivors()),
         })
     }
@@ -65,7 +105,7 @@ impl<'a> RemovalReport<'a> {
             kept,
             ..
         } = self.rewrite;
-        let cut = without_fraction(&time(self.scope.before_ms));
+        let cut = without_fraction(&time(self.rewrite.scope.before_ms));
         let verb = if self.is_dry_run {
             "would remove"
         } else {
@@ -97,7 +137,7 @@ impl<'a> RemovalReport<'a> {
                 "  and {calls} from batches that keep their other calls"
             ));
         }
-        let (sessions, calls) = match self.scope.sessions.is_empty() {
+        let (sessions, calls) = match self.rewrite.scope.sessions.is_empty() {
             true => (
                 " that had not ended",
                 "of calls that hold an idempotency key, or had not ended",
@@ -121,7 +161,7 @@ impl<'a> RemovalReport<'a> {
             lines.extend(old);
         }
         lines.extend(kept_jobs(&kept.finished_jobs));
-        if self.scope.sessions.is_empty() && !kept.largest_sessions.is_empty() {
+        if self.rewrite.scope.sessions.is_empty() && !kept.largest_sessions.is_empty() {
             let largest = kept.largest_sessions.iter();
             let largest =
                 largest.map(|it| format!("{:?} ({})", it.session, counted(it.events, "event")));
@@ -138,7 +178,7 @@ impl<'a> RemovalReport<'a> {
     /// Warn about what is left, and about the two mistakes that lose data.
     pub fn advise(&self, is_backup: bool, notes: Notes) {
         let kept = &self.rewrite.kept;
-        if !self.scope.sessions.is_empty() && !kept.largest_sessions.is_empty() {
+        if !self.rewrite.scope.sessions.is_empty() && !kept.largest_sessions.is_empty() {
             let ids = Vec::from_iter(kept.largest_sessions.iter().map(|it| it.session.clone()));
             tell!(
                 notes,
@@ -163,7 +203,7 @@ impl<'a> RemovalReport<'a> {
         if !kept.chats.is_empty() {
             tell!(
                 notes,
-                "warning: these sessions keep the chats that are named after removed ones: {}\nhint: delete those that still exist, and remove them too, with --remove-session",
+                "warning: these sessions keep the chats that are named after removed ones: {}\nhint: if they must go too, delete those that still exist, and pass them to --remove-session",
                 some_of(&kept.chats)
             );
         }
@@ -182,7 +222,7 @@ impl<'a> RemovalReport<'a> {
             );
         }
         if !self.rewrite.rate_limited_sessions.is_empty() {
-            let consequence = match self.scope.sessions.is_empty() {
+            let consequence = match self.rewrite.scope.sessions.is_empty() {
                 true => "are kept, although they have ended",
                 false => "are removed all the same, so those tools may run again too early",
             };
@@ -211,7 +251,8 @@ impl<'a> RemovalReport<'a> {
         );
         tell!(
             notes,
-            "warning: the source, old backups, the old archive and earlier exports still have the removed events\nhint: back up to a new directory, have `snakepit log verify --rewrite-of SOURCE` checked and a new checkpoint taken, and then delete them; earlier checkpoints don't match the new log"
+            "warning: the source, old backups, the old archive and earlier exports still have the removed events; the source's files are in {}\nhint: back up to a new directory, have `snakepit log verify --rewrite-of SOURCE` checked and a new checkpoint taken, and then delete them; earlier checkpoints don't match the new log",
+            self.old_copies().join(", ")
         );
     }
 }
@@ -280,7 +321,6 @@ mod tests {
             ..KeptJobs::default()
         };
         let report = RemovalReport {
-            scope: &Scope::default(),
             rewrite: &rewrite,
             is_dry_run: false,
         };

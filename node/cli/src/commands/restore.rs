@@ -45,7 +45,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let settings = (!args.dry_run).then(|| load_settings(args.config.as_deref()));
     let settings = settings.transpose()?;
-    let (at, scope) = (args.at.map(MomentArg::moment), args.removal.scope());
+    let at = args.at.map(MomentArg::moment);
     let source = OldEvents::open(&args.sources, at, print_note)?;
     let cluster_id = match &settings {
         Some(settings) => settings.node.cluster_id.clone(),
@@ -62,7 +62,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         } else {
             Purpose::Replace
         },
-        remove: scope.clone(),
+        remove: args.removal.history(),
     };
     let restored = match settings {
         Some(settings) => plan.run(source, settings, print_note).await?,
@@ -97,7 +97,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         "open_jobs": restored.open_jobs,
         "jobs_paused": restored.open_jobs > 0 || restored.schedules > 0,
     });
-    let report = RemovalReport::of(scope.as_ref(), &restored, args.dry_run);
+    let report = RemovalReport::of(&restored, args.dry_run);
     if let Some(report) = &report {
         lines.extend(report.lines());
         (json["dry_run"], json["removal"]) = (args.dry_run.into(), report.json());

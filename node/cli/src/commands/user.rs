@@ -204,7 +204,7 @@ async fn remove(context: &Context, names: &[String]) -> Result {
     let last_search = Mutex::new((Instant::now(), Ok(Vec::new())));
     let delete = async |name: &str| {
         if !client.remove_user(name).await?.value {
-            return Ok(None);
+            return Ok(Default::default());
         }
         let removed = Instant::now();
         let mut search = last_search.lock().await;
@@ -230,7 +230,7 @@ async fn remove(context: &Context, names: &[String]) -> Result {
                 Vec::new()
             }
         };
-        Ok(Some(jobs))
+        Ok((vec![name.to_owned()], jobs))
     };
     bulk::delete_with_jobs(context, "user", names, DELETIONS_MAX, affected, delete).await
 }

@@ -1,6 +1,7 @@
 //! Operations on many objects: paginated lists, and concurrent deletions.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
@@ -100,7 +101,10 @@ pub(crate) async fn delete(
     concurrency: usize,
     delete: impl AsyncFn(&str) -> Result<bool, ClientError>,
 ) -> Result {
-    let delete = async |name: &str| Ok(delete(name).await?.then(Vec::new));
+    let delete = async |name: &str| {
+        let deleted = delete(name).await?.then(|| name.to_owned());
+        Ok((Vec::from_iter(deleted), Vec::new()))
+    };
     delete_with_jobs(context, kind, names, concurrency, None, delete).await
 }
 
@@ -114,16 +118,16 @@ pub(crate) struct AffectedJobs {
     pub message: fn(&Job) -> String,
 }
 
-/// Like [`delete`], but `delete` returns the affected jobs of an object that existed.
+/// Like [`delete`], but `delete` returns the names of all objects that it has deleted, and the affected jobs.
 pub(crate) async fn delete_with_jobs(
     context: &Context,
     kind: &str,
     names: &[String],
     concurrency: usize,
     affected: Option<AffectedJobs>,
-    delete: impl AsyncFn(&str) -> Result<Option<Vec<Job>>, ClientError>,
+    delete: impl AsyncFn(&str) -> Result<(Vec<String>, Vec<Job>), ClientError>,
 ) -> Result {
-    let mut all_jobs = Vec::new();
+    let (mut all_jobs, mut reported) = (Vec::new(), BTreeSet::new());
     let (mut deleted, mut missing, mut failure) = (Vec::new(), Vec::new(), None);
     let has_failed = Cell::new(false);
     let remaining = names.iter().take_while(|_| !has_failed.get());
@@ -131,25 +135,31 @@ pub(crate) async fn delete_with_jobs(
     let mut results = std::pin::pin!(stream::iter(deletions).buffered(concurrency));
     while let Some((name, result)) = results.next().await {
         match result {
-            Ok(Some(jobs)) if context.is_json() => {
-                deleted.push(name);
-                all_jobs.extend(jobs);
-            }
-            Ok(Some(jobs)) => {
-                line(&format!("deleted {name}"))?;
+            Ok((mut names, jobs)) => {
+                missing.push(name.as_str());
+                names.retain(|name| reported.insert(name.clone()));
+                if context.is_json() {
+                    deleted.extend(names);
+                    all_jobs.extend(jobs);
+                    continue;
+                }
+                for name in names {
+                    line(&format!("deleted {name}"))?;
+                }
                 if let Some(affected) = &affected {
                     for job in &jobs {
                         note!("{}", (affected.message)(job));
                     }
                 }
             }
-            Ok(None) => missing.push(name.as_str()),
             Err(error) => {
                 has_failed.set(true);
                 failure.get_or_insert(Error::from(error));
             }
         }
     }
+    // An object may have been deleted with another one, before its own turn.
+    missing.retain(|name| !reported.contains(*name));
     if context.is_json() {
         let mut json = json!({ "asked": names, "deleted": deleted, "missing": missing });
         for (field, is_listed) in affected.iter().flat_map(|affected| affected.fields) {

@@ -147,7 +147,12 @@ async fn import_parts(
             (Some(_), Err(error @ ClientError::AlreadyExists(_))) => return Err(error),
             (Some(earlier), Err(error)) => {
                 let client = client.clone().with_request_id("");
-                let _ = client.end_session(&earlier.session_id, true).await;
+                // Chats with this id are older than the import.
+                let deletion = crate::Deletion {
+                    force: true,
+                    keep_chats: true,
+                };
+                let _ = client.end_session(&earlier.session_id, deletion).await;
                 return Err(error);
             }
         });

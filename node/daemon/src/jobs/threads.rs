@@ -29,15 +29,21 @@ const LINK_PREFIX: &str = "snakepit.thread/";
 const PLAIN_NAME_BYTES_MAX: usize = 48;
 
 impl Jobs {
-    /// Like [`Self::delete_session`], but also deletes the session's threads, even if the session has expired.
+    /// Like [`Self::delete_session`], but also deletes the session's threads, even if the session has expired, and returns
+    /// their ids.
     pub(crate) async fn delete_session_and_threads(
         &self,
         context: &RequestContext,
         body: DeleteSession,
+        keeps_threads: bool,
         is_workflow: IsWorkflow<'_>,
-    ) -> Result<(u64, Answer), Failure> {
+    ) -> Result<(u64, Answer, Vec<String>), Failure> {
         let id = body.session_id.clone();
         context.check_session(&id)?;
+        if keeps_threads {
+            let (index, answer) = self.delete_session(context, body, is_workflow).await?;
+            return Ok((index, answer, Vec::new()));
+        }
         let now_ms = self.replica.catch_up_for(context).await?.time_ms;
         let (request, origin) = (body.clone(), context.origin.clone());
         let read = self.replica.read_view(move |_, rows| {
@@ -59,13 +65,13 @@ impl Jobs {
                 )
             })
         };
-        let has_threads = !threads.is_empty();
+        let (has_threads, mut deleted) = (!threads.is_empty(), Vec::new());
         if has_threads {
             // A running turn would store its thread again.
             let cancelled = self.cancel_all(context, &id, is_workflow).await;
             cancelled.map_err(partly_done)?;
-            let deleted = self.delete_threads(context, threads, body.force, is_workflow);
-            deleted.await.map_err(partly_done)?;
+            let deletion = self.delete_threads(context, threads, body.force, is_workflow);
+            deleted = deletion.await.map_err(partly_done)?;
         }
         let force = body.force;
         let (index, answer) = match self.delete_session(context, body, is_workflow).await {
@@ -88,19 +94,21 @@ impl Jobs {
             self.delete_threads(context, threads, force, is_workflow)
                 .await
         };
-        sweep.await.map_err(partly_done)?;
-        Ok((index, answer))
+        deleted.extend(sweep.await.map_err(partly_done)?);
+        Ok((index, answer, deleted))
     }
 
-    /// Deletes sessions in the caller's name. They need a context of their own, because a tool's is limited to one session.
+    /// Deletes sessions in the caller's name, and returns those that existed. They need a context of their own, because a
+    /// tool's is limited to one session.
     async fn delete_threads(
         &self,
         caller: &RequestContext,
         threads: Vec<String>,
         force: bool,
         is_workflow: IsWorkflow<'_>,
-    ) -> Result<(), Failure> {
-        for session_id in threads {
+    ) -> Result<Vec<String>, Failure> {
+        let mut deleted = Vec::new();
+        for id in threads {
             let mut context = self.replica.internal_context(&caller.origin.principal)?;
             context.deadline = caller.deadline;
             context.requester = caller.requester;
@@ -110,10 +118,14 @@ impl Jobs {
                 is_repeat: false,
                 ..(*caller.origin).clone()
             });
+            let session_id = id.clone();
             let body = DeleteSession { session_id, force };
-            Box::pin(self.delete_session(&context, body, is_workflow)).await?;
+            let (_, answer) = Box::pin(self.delete_session(&context, body, is_workflow)).await?;
+            if matches!(answer, Answer::SessionDeleted { existed: true, .. }) {
+                deleted.push(id);
+            }
         }
-        Ok(())
+        Ok(deleted)
     }
 }
 

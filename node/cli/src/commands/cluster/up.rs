@@ -66,7 +66,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
-    let remove = args.removal.scope();
+    let remove = args.removal.history();
     if remove.is_some() && args.from.is_none() {
         return Err(Error::usage("history is only removed during a restore")
             .hint("stop the cluster, pass its directory with --from, and a new one with --dir"));

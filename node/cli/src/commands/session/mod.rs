@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use snakepit_client::{
-    Client, ClientError, JobQuery, NewSession, Session, SessionQuery, export_from_json,
+    Client, ClientError, Deletion, JobQuery, NewSession, Session, SessionQuery, export_from_json,
     export_to_json,
 };
 use snakepit_machine::SEALED_PREFIX;
@@ -48,6 +48,9 @@ pub(crate) enum Verb {
         /// Delete sessions even if an optimization has locked one of their variables
         #[arg(long)]
         force: bool,
+        /// Keep the agent chats that are named after the sessions
+        #[arg(long)]
+        keep_chats: bool,
     },
     /// Export a consistent snapshot of a session as JSON
     Export {
@@ -170,6 +173,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             targets,
             idle,
             force,
+            keep_chats,
         } => {
             let client = context.client()?;
             let fetch = async |pattern: &str, size, token: &str| {
@@ -185,7 +189,14 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             if idle.is_some() {
                 ids = without_open_jobs(&client, ids).await?;
             }
-            remove(context, &client, &ids, names, force).await
+            remove(
+                context,
+                &client,
+                &ids,
+                &names,
+                Deletion { force, keep_chats },
+            )
+            .await
         }
         Verb::Export { id, out } => export(context, &id, out.as_deref()).await,
         Verb::Fork { id, at, new } => fork(context, &id, at, &new).await,
@@ -261,16 +272,9 @@ async fn remove(
     context: &Context,
     client: &Client,
     ids: &[String],
-    names: Vec<String>,
-    force: bool,
+    names: &[String],
+    deletion: Deletion,
 ) -> Result {
-    // A framework's thread is deleted with its session, so it may be gone before its turn. Its id has a slash.
-    let mut unseen = Vec::new();
-    for name in names {
-        if ids.len() == 1 || !name.contains('/') || client.get_session(&name).await.is_err() {
-            unseen.push(name);
-        }
-    }
     let affected = Some(AffectedJobs {
         fields: &[("cancelled_jobs", |_| true)],
         message: |job| format!("cancelled job {}", job.id()),
@@ -281,8 +285,13 @@ async fn remove(
             // The deletion reports a session that is missing or forbidden.
             jobs => jobs.unwrap_or_default(),
         };
-        let existed = client.end_session(id, force).await?.value > 0;
-        Ok((existed || !unseen.iter().any(|name| name == id)).then_some(jobs))
+        let response = client.end_session(id, deletion).await?.value;
+        let is_gone = response.resources_cleaned > 0 || !names.iter().any(|name| name == id);
+        let own = is_gone.then(|| id.to_owned());
+        Ok((
+            own.into_iter().chain(response.deleted_chats).collect(),
+            jobs,
+        ))
     };
     bulk::delete_with_jobs(context, "session", ids, DELETIONS_MAX, affected, delete).await
 }

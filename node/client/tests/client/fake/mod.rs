@@ -154,6 +154,7 @@ impl BridgeService for Fake {
             CleanupSessionResponse {
                 success: true,
                 resources_cleaned: 1,
+                ..Default::default()
             },
         )
         .await

@@ -222,8 +222,8 @@ pub(crate) async fn cleanup_session(
         force: request.force,
     };
     let (jobs, is_workflow) = (&scope.node.jobs, scope.node.catalog.workflow_test());
-    let (index, Answer::SessionDeleted { existed, resources }) = jobs
-        .delete_session_and_threads(&scope.context, body, &is_workflow)
+    let (index, Answer::SessionDeleted { existed, resources }, deleted_chats) = jobs
+        .delete_session_and_threads(&scope.context, body, request.keep_chats, &is_workflow)
         .await?
     else {
         return Err(request_id_reused());
@@ -233,6 +233,7 @@ pub(crate) async fn cleanup_session(
     let response = CleanupSessionResponse {
         success: true,
         resources_cleaned: convert::to_wire_int(resources),
+        deleted_chats,
     };
     Ok((index, response))
 }

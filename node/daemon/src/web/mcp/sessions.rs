@@ -118,7 +118,7 @@ fn new_id(patterns: &[String], unique: &str) -> Option<String> {
 pub(super) async fn end(client: &WebClient, call: &ExecuteToolRequest) -> Result<Content, Status> {
     let request = CleanupSessionRequest {
         session_id: call.session_id.clone(),
-        force: false,
+        ..CleanupSessionRequest::default()
     };
     let response = client.request(END, request, cleanup_session);
     let ended = response.await?.resources_cleaned > 0;

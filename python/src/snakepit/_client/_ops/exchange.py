@@ -58,7 +58,8 @@ def import_session(document: Document, session_id: str) -> Steps[str]:
         # ends by itself.
         if not (error.maybe_done or isinstance(error, (AlreadyExists, Refused, Conflict))):
             with contextlib.suppress(SnakepitError):
-                yield sessions.close(Scope(first.session_id), force=True)
+                # Chats with this id are older than the import.
+                yield sessions.close(Scope(first.session_id), force=True, keep_chats=True)
         raise
     return first.session_id
 

@@ -106,9 +106,9 @@ def set_ttl(scope: Scope, ttl_s: int | None) -> Steps[None]:
         raise SessionNotFoundError(f"Session not found: {scope.id}")
 
 
-def close(scope: Scope, *, force: bool) -> Call[bool]:
+def close(scope: Scope, *, force: bool, keep_chats: bool = False) -> Call[bool]:
     """Delete the session. Returns False if it did not exist."""
-    request = pb.CleanupSessionRequest(session_id=scope.id, force=force)
+    request = pb.CleanupSessionRequest(session_id=scope.id, force=force, keep_chats=keep_chats)
     return scope.call(
         _methods.CLEANUP_SESSION,
         request,

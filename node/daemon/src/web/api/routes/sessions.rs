@@ -187,6 +187,9 @@ pub(super) struct DeleteQuery {
 #[derive(Serialize, JsonSchema)]
 pub(super) struct SessionDeleted {
     existed: bool,
+    /// The sessions in which agent frameworks had stored the chat with this id. Absent if there were none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    deleted_chats: Vec<String>,
 }
 
 pub(super) async fn delete(
@@ -197,8 +200,13 @@ pub(super) async fn delete(
     let request = CleanupSessionRequest {
         session_id: query.session.clone(),
         force: query.force,
+        keep_chats: false,
     };
-    let response = caller.write(&query.session, request, cleanup_session);
-    let existed = response.await?.resources_cleaned > 0;
-    Ok(Json(SessionDeleted { existed }))
+    let response = caller
+        .write(&query.session, request, cleanup_session)
+        .await?;
+    Ok(Json(SessionDeleted {
+        existed: response.resources_cleaned > 0,
+        deleted_chats: response.deleted_chats,
+    }))
 }

@@ -7,14 +7,21 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any
 
+import httpx
 import pytest
+from google.genai.errors import APIError
 from langchain.agents import create_agent
 from langchain.agents.middleware import ModelFallbackMiddleware
+from langchain_core.callbacks import BaseCallbackHandler
+from langchain_core.language_models import ParrotFakeChatModel
+from langchain_core.messages import HumanMessage
 from langchain_core.prompts import ChatPromptTemplate
+from langchain_core.runnables import ConfigurableField
 from langchain_core.tools import tool as as_tool
 from langgraph.func import task
 from langgraph.types import RetryPolicy, interrupt
-from openai import RateLimitError
+from openai import LengthFinishReasonError, RateLimitError
+from pydantic import BaseModel, ValidationError
 
 from snakepit import (
     AsyncSession,
@@ -48,6 +55,7 @@ from tests.support.waiting import FOREVER_MS, WAIT_S, wait_until
 BUSY = Refuse(429, {"Retry-After": "20"})
 BUSY_FOR_LONG = Refuse(429, {"Retry-After": "400"})
 WAITS = "waits for the model provider, which answered 429: Busy"
+UNANSWERED = [HumanMessage("My contract", id="turn:1/"), HumanMessage("Check it", id="turn:2/")]
 sync_and_async = pytest.mark.parametrize("tool", ["invoke", "turn"])
 
 
@@ -254,6 +262,67 @@ def test_a_refused_file_in_a_prompt_template_does_not_fail_later_turns(provider,
     assert "Look at this" in provider.requests[-1].text
 
 
+def test_only_the_model_that_has_refused_an_input_gets_less_of_it(provider):
+    router, lead = (chat_model("chat", provider.url, name) for name in ("router", "lead"))
+
+    def ask(_state):
+        return {"messages": [it.invoke(UNANSWERED) for it in (router, lead, router)]}
+
+    provider.fail("router 0", Refuse(400))
+    with serving(react(ask, []).compile(SnakepitSaver())) as (_, session):
+        session.submit("invoke", content="Go").result()
+    assert ["My contract" in it.text for it in provider.requests] == [True, False, True, False]
+
+
+class Dose(BaseModel):
+    tablets: int
+
+
+class Moderator(BaseCallbackHandler):
+    raise_error = True
+
+    def on_llm_end(self, *_, **__):
+        raise LookupError
+
+
+@pytest.mark.parametrize("streaming", [False, True])
+@pytest.mark.parametrize("kind", [LengthFinishReasonError, ValidationError, LookupError])
+def test_an_error_about_a_response_does_not_repeat_its_request(provider, kind, streaming):
+    provider.scripts["lead"] = ['{"tablets": "two"}']
+    provider.fail("lead 0", Limit() if kind is LengthFinishReasonError else None)
+    model = chat_model("chat", provider.url, streaming=streaming, callbacks=[Moderator()])
+    with pytest.raises(kind):
+        (model if kind is LookupError else model.with_structured_output(Dose)).invoke(UNANSWERED)
+    assert provider.names == ["lead 0"]
+
+
+def wrapped(cause):
+    error = RuntimeError("The request has failed")
+    error.__cause__ = cause
+    return error
+
+
+@pytest.mark.parametrize("status", [400, 429, 503])
+@pytest.mark.parametrize(
+    "error_with",
+    [
+        lambda status: httpx.HTTPStatusError("", request=None, response=httpx.Response(status)),
+        lambda status: wrapped(APIError(status, {})),
+        # `ChatOpenAI` raises this for an error that a gateway sends with the status 200.
+        lambda status: ValueError({"code": status, "message": "Failed"}),
+    ],
+)
+def test_an_outage_is_no_refusal_with_any_client(error_with, status):
+    class Failing(ParrotFakeChatModel):
+        def _generate(self, messages, *rest, **options):
+            if messages == UNANSWERED:
+                raise error_with(status)
+            return super()._generate(messages, *rest, **options)
+
+    with contextlib.nullcontext() if status == 400 else pytest.raises(type(error_with(status))):
+        Failing().invoke(UNANSWERED)
+
+
 # --- 3. A provider's error gets the right wait ---
 
 
@@ -404,6 +473,23 @@ def test_a_fallback_takes_over_without_a_wait(provider, kind):
     with serving(react(ask, []).compile(SnakepitSaver())) as (_, session):
         assert session.submit("turn", content="Go").result() == ANSWER
     assert provider.names == ["lead 0", "spare 0"]
+
+
+@sync_and_async
+def test_a_model_with_fallbacks_keeps_its_configuration(provider, tool):
+    model = chat_model("chat", provider.url)
+    hidden = model.with_config(tags=["nostream"]).with_fallbacks([model])
+    configurable = model.configurable_fields(model_name=ConfigurableField("name"))
+    judge = configurable.with_config(configurable={"name": "judge"}).with_fallbacks([model])
+
+    def ask(state):
+        hidden.invoke(state["messages"])
+        return {"messages": [judge.invoke(state["messages"])]}
+
+    provider.scripts["lead"] = ["A private note"]
+    with serving(react(ask, []).compile(SnakepitSaver())) as (_, session):
+        assert session.submit(tool, content="Go").result() == ANSWER
+    assert provider.names == ["lead 0", "judge 0"]
 
 
 def test_a_sync_request_does_not_pause_the_event_loop(provider):

@@ -362,6 +362,15 @@ def test_a_question_that_trips_a_guardrail_is_hidden_from_later_turns(shop):
     assert "forbidden" not in shop.provider.requests[-1].text
 
 
+def test_a_handoff_to_another_model_gets_the_input_that_the_first_has_refused(shop):
+    ask = shop.chat(shop.agent("lead", [("transfer_to_expert", {})], handoffs=[shop.agent("expert")]))
+    shop.provider.fail("lead 0", Refuse(400), Refuse(400))
+    with pytest.raises(errors.ToolError):
+        ask("My contract")
+    assert ask("Check it") == ANSWER
+    assert ["My contract" in it.text for it in shop.provider.requests] == [True, True, False, True]
+
+
 def test_the_guardrails_of_a_continued_turn_see_its_question(shop):
     seen = []
 

@@ -21,7 +21,7 @@ from weakref import WeakKeyDictionary
 from langchain_core.language_models import BaseChatModel
 from langchain_core.messages import AIMessage, HumanMessage, ToolMessage
 from langchain_core.prompt_values import ChatPromptValue
-from langchain_core.runnables import RunnableWithFallbacks, ensure_config
+from langchain_core.runnables import RunnableBinding, RunnableWithFallbacks, ensure_config
 
 from snakepit._proto.session_v1_pb2 import StepResult
 from snakepit._running import current
@@ -45,8 +45,8 @@ _POLL_S: Final = 0.1
 # Set on an error that has had all its tries, because `stream` may call `invoke`.
 _IS_SETTLED: Final = "snakepit_is_settled"
 _FALLBACK_MIDDLEWARE: Final = "langchain.agents.middleware.model_fallback"
-# For each attempt: the version of its history that a provider has accepted.
-_levels: Final[WeakKeyDictionary[object, int]] = WeakKeyDictionary()
+# For each attempt: the version of its history that each model has accepted, unless that is the whole one.
+_levels: Final[WeakKeyDictionary[object, dict[object, int]]] = WeakKeyDictionary()
 
 
 def wrap_chat_models() -> None:
@@ -58,7 +58,9 @@ def wrap_chat_models() -> None:
 
     def runnables(self: Any) -> Iterator[Any]:
         *others, last = in_order(self)
-        yield from (it.with_config(tags=[_NO_WAIT]) if current_job(None) else it for it in others)
+        for other in others:
+            # `with_config` would replace the tags or the configuration that it has.
+            yield RunnableBinding(bound=other, config={"tags": [_NO_WAIT]}) if current_job(None) else other
         yield last
 
     RunnableWithFallbacks.runnables = property(runnables)  # type: ignore[method-assign,assignment]
@@ -134,7 +136,8 @@ class _Request(Abridger[Any]):
         self._is_async = is_async
         self._model, self._given, self._config = model, given, config
         self._call = cast("Any", current.get() if current_job(None) else None)
-        self.level = _levels.get(self._call.steps, WHOLE) if self._call else WHOLE
+        if self._call and (levels := _levels.get(self._call.steps)):
+            self.level = levels.get(_name_of(model), WHOLE)
         self._busy: _provider_waits.ProviderBusy | None = None
         self._tries, self._waited_s, self._due = 0, 0.0, 0.0
 
@@ -150,7 +153,7 @@ class _Request(Abridger[Any]):
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> bool:
         if error is None and self._call and self.level != WHOLE:
-            _levels[self._call.steps] = self.level
+            _levels.setdefault(self._call.steps, {})[_name_of(self._model)] = self.level
         if not isinstance(error, Exception) or self.has_output or _IS_SETTLED in vars(error):
             return False
         if self.shorten_after(error, self._messages()) or self._plan_wait(error):
@@ -232,6 +235,10 @@ class _Request(Abridger[Any]):
     def _has_ended(self) -> bool:
         call = self._call
         return bool(call.stop_reason or call.requested_stop or call.stop_request.is_set)
+
+
+def _name_of(model: BaseChatModel) -> object:
+    return type(model), model._get_ls_params().get("ls_model_name")
 
 
 def _role(message: Any) -> Role:

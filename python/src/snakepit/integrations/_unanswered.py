@@ -8,11 +8,13 @@ request. The stored history never changes.
 
 from __future__ import annotations
 
+import re
+import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, Generic, Literal, TypeVar
 
-from snakepit.integrations._providers import IncompleteStream, classify
+from snakepit.integrations._providers import StreamFailure, classify
 
 T = TypeVar("T")
 # A question begins a turn. Other input is a tool's result, or a message that the program adds.
@@ -22,6 +24,19 @@ WHOLE, ABRIDGED, OMITTED = range(3)
 OMISSION: Final = "[This is omitted, because a request with it was refused.]"
 _CHARS_MAX: Final = 10_000
 _CUT: Final = "[Files and any further text are omitted, because this turn got no answer.]"
+# The classes of temporary errors that have no status.
+_TEMPORARY: Final = re.compile(r"Connect|IncompleteStream|JSONDecode|OSError|RetryLater|Timeout|Transport")
+# LangChain's callbacks and OpenAI's parsers that get a response, or a part of one.
+_RESPONSE_READERS: Final = frozenset(
+    (
+        "on_llm_new_token",
+        "on_llm_end",
+        "parse_chat_completion",
+        "parse_text",
+        "_accumulate_chunk",
+        "_build_events",
+    )
+)
 
 
 def unanswered(roles: Iterable[Role]) -> list[int]:
@@ -43,6 +58,7 @@ class Abridger(ABC, Generic[T]):
     """Makes the versions of a request. A subclass knows the items of one framework's history."""
 
     level = WHOLE
+    _recipient: object = None
 
     @abstractmethod
     def find(self, items: Sequence[T]) -> dict[int, Any]:
@@ -52,6 +68,11 @@ class Abridger(ABC, Generic[T]):
     def replace(self, item: T, text: str) -> T:
         """A copy of an item with other content."""
 
+    def address(self, model: object) -> None:
+        """Name the model of the next request. It may accept what another one has refused."""
+        if model != self._recipient:
+            self._recipient, self.level = model, WHOLE
+
     def apply(self, items: Sequence[T]) -> list[T]:
         """The items to send."""
         texts = self._texts(items)
@@ -59,7 +80,7 @@ class Abridger(ABC, Generic[T]):
 
     def shorten_after(self, error: Exception, items: Sequence[T]) -> bool:
         """After a failed request, move on to its next version. Returns False if there is none."""
-        if _may_pass(error):
+        if _may_pass(error) or _follows_response(error):
             return False
         refused = self._texts(items)
         while self.level < OMITTED:
@@ -78,13 +99,30 @@ class Abridger(ABC, Generic[T]):
         return {index: text for index, text in texts.items() if text is not None}
 
 
-def _may_pass(error: Exception) -> bool:
+def _may_pass(error: BaseException) -> bool:
     """Whether an error is temporary, so that the success of another request would prove nothing."""
     if (verdict := classify(error)) is not None:
         return verdict.action != "fail"
-    # Clients reject input with all kinds of errors. They let those of httpx escape from a stream.
-    is_from_httpx = any(kind.__name__ == "TransportError" for kind in type(error).__mro__)
-    return is_from_httpx or isinstance(error, IncompleteStream | OSError)
+    if (body := _body(error)) is not None:
+        return _may_pass(StreamFailure(body))
+    # Clients reject input with all kinds of errors.
+    is_temporary = any(_TEMPORARY.search(kind.__name__) for kind in type(error).__mro__)
+    return is_temporary or (error.__cause__ is not None and _may_pass(error.__cause__))
+
+
+def _body(error: Any) -> dict[str, Any] | None:
+    """The provider's answer in an error of a client that `classify` doesn't know."""
+    response = getattr(error, "response", None)
+    statuses = [getattr(it, name, None) for it in (error, response) for name in ("status_code", "code")]
+    if isinstance(response, dict):
+        statuses.append(response.get("ResponseMetadata", {}).get("HTTPStatusCode"))
+    bodies = [*({"code": it} for it in statuses if isinstance(it, int)), *error.args]
+    return next((it for it in bodies if isinstance(it, dict)), None)
+
+
+def _follows_response(error: Exception) -> bool:
+    """Whether the model has accepted the request, so that another one would be paid for too."""
+    return any(it.f_code.co_name in _RESPONSE_READERS for it, _ in traceback.walk_tb(error.__traceback__))
 
 
 def _abridge(content: Any) -> str | None:

@@ -98,6 +98,8 @@ class _Request:
             yield _completion(ModelResponse(_as_output(calls), Usage(), None))
         elif not run.is_recorded:
             items, has_output = self._input(), False
+            if run.abridger is not None:
+                run.abridger.address(getattr(self._model, "model", None))
             while True:
                 if run.abridger is not None:
                     self._set_input(run.abridger.apply(items))

@@ -8,6 +8,7 @@ import uuid
 import pytest
 
 from snakepit import connect, errors, testing
+from snakepit._client._ops import exchange
 from tests.frameworks import thread_tools
 from tests.frameworks.common import ODD_IDS
 from tests.jobs.nodes import running
@@ -75,6 +76,26 @@ def test_the_cli_can_replace_a_session_without_its_chats_and_reports_those_that_
         assert nodes.command("session", "rm", source, "--keep-chats").split() == ["deleted", source]
     lines = nodes.command("session", "rm", name).splitlines()
     assert lines == [f"deleted {folder}{name}" for folder in ("", "langgraph/", "openai-agents/")]
+
+
+def test_a_failed_import_in_parts_keeps_the_chats_of_its_id(nodes, monkeypatch):
+    session = new_chat(nodes)
+    for name in "abcd":
+        session[name] = "x" * 20_000
+    document = session.export()
+    document["variables"][-1] |= {"type": "integer", "free_type": False}
+    nodes.command("session", "rm", session.id, "--keep-chats")
+    before = chats(nodes.client, session.id)
+    monkeypatch.setattr(exchange, "MESSAGE_BYTES_MAX", 64 << 10)
+    closed = []
+    close = exchange.sessions.close
+    monkeypatch.setattr(
+        exchange.sessions, "close", lambda *it, **named: closed.append(it) or close(*it, **named)
+    )
+    with pytest.raises(errors.Invalid):
+        nodes.client.import_session(document)
+    assert closed
+    assert chats(nodes.client, session.id) == before != []
 
 
 def test_nodes_derive_the_same_names_as_the_integrations(nodes):

@@ -7,6 +7,7 @@ import uuid
 import pytest
 
 from snakepit import CallOptions, errors, testing
+from snakepit._client._ops import tools
 from tests.jobs import leaving_tools
 from tests.support import surfaces
 from tests.support.real_nodes import local_cluster
@@ -39,7 +40,9 @@ def test_leaving_cancels_the_job(client):
         client.job(stream.job_id).result(WAIT_S)
 
 
-def test_dropping_the_stream_cancels_the_job(client):
+def test_dropping_the_stream_cancels_the_job(client, monkeypatch):
+    # The cancel takes longer than its reader waits, as on a busy machine or during an election.
+    monkeypatch.setattr(tools, "LOOKUP_TIMEOUT_S", 1e-9)
     stream = client.stream("endless")
     assert next(stream) == 0
     job = client.job(stream.job_id)

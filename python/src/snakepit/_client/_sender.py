@@ -9,7 +9,8 @@ import threading
 import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
-from typing import Any, TypeVar
+from contextvars import Context, copy_context
+from typing import Any, Final, TypeVar
 
 from snakepit._client._lists import Pages
 from snakepit._client._scope import Batch, Call, Page, Pause, Step, Steps
@@ -21,6 +22,9 @@ from snakepit.errors import SnakepitError
 
 R = TypeVar("R")
 T = TypeVar("T")
+
+# The tasks of `try_send`. An event loop keeps only weak references to them.
+_sending: Final[set[asyncio.Task[None]]] = set()
 
 
 class Sender:
@@ -37,20 +41,22 @@ class Sender:
         return call.read(self.transport.unary(call.method, call.request, timeout_s=self.timeout_s))
 
     def try_send(self, call: Call[Any]) -> None:
-        """Send a call whose failure nobody could handle."""
-        with contextlib.suppress(SnakepitError):
-            self.send(call)
-
-    def send_when_collected(self, owner: T, call: Call[Any]) -> weakref.finalize[[], T]:
-        """Try to send a call once `owner` is garbage."""
+        """Send a call whose failure nobody could handle. After `timeout_s`, it goes on in the background."""
 
         def send() -> None:
-            # The collector may have interrupted this thread while it holds a lock of the transport.
-            thread = threading.Thread(target=self.try_send, args=(call,), daemon=True)
+            with contextlib.suppress(SnakepitError):
+                Sender(self.transport).send(call)
+
+        thread = threading.Thread(target=copy_context().run, args=(send,), daemon=True)
+        # No thread can start while the interpreter shuts down.
+        with contextlib.suppress(RuntimeError):
             thread.start()
             thread.join(self.timeout_s)
 
-        return _finalize(owner, send)
+    def send_when_collected(self, owner: T, call: Call[Any]) -> weakref.finalize[[], T]:
+        """Try to send a call once `owner` is garbage."""
+        # The collector may interrupt unrelated code, which can even hold a lock of the transport.
+        return _finalize(owner, lambda: Context().run(self.try_send, call))
 
     def run(self, steps: Steps[R]) -> R:
         """Run several steps, one after the other."""
@@ -98,9 +104,15 @@ class AsyncSender:
         return call.read(await self.transport.unary(call.method, call.request, timeout_s=self.timeout_s))
 
     async def try_send(self, call: Call[Any]) -> None:
-        """Send a call whose failure nobody could handle."""
-        with contextlib.suppress(SnakepitError):
-            await self.send(call)
+        """Send a call whose failure nobody could handle. After `timeout_s`, it goes on in the background."""
+
+        async def send() -> None:
+            with contextlib.suppress(SnakepitError):
+                await AsyncSender(self.transport).send(call)
+
+        _sending.add(task := asyncio.create_task(send()))
+        task.add_done_callback(_sending.discard)
+        await asyncio.wait([task], timeout=self.timeout_s)
 
     def send_when_collected(self, owner: T, call: Call[Any]) -> weakref.finalize[[], T]:
         """Try to send a call on the current event loop once `owner` is garbage."""

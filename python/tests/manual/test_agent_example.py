@@ -405,6 +405,8 @@ def test_a_refund_stays_in_the_history_if_its_turn_is_cancelled(tab: Tab, world:
     world.hold("model 3")
     tab.click("Confirm")
     world.wait()
+    # A cancel ends the stream at once, without the items that the worker is still batching.
+    expect(tab.page.locator("main p").last).to_contain_text('"amount":40} → "ok"')
     [job] = tab.session.jobs(state="open")
     tab.session.job(job.name).cancel()
     tab.log_in("customer")

@@ -58,6 +58,14 @@ def test_dropping_the_stream_cancels_the_job(client, monkeypatch):
         job.result(WAIT_S)
 
 
+def test_a_short_timeout_of_the_client_does_not_limit_the_cancel(node):
+    with node.connect(timeout_s=1e-9) as impatient, node.connect(timeout_s=WAIT_S) as client:
+        with impatient.stream("endless", options=CallOptions(timeout_s=WAIT_S)) as stream:
+            assert next(stream) == 0
+        with pytest.raises(errors.JobCancelled):
+            client.job(stream.job_id).result(WAIT_S)
+
+
 def test_a_broken_request_resumes_and_leaving_still_cancels(node):
     with node.connect(timeout_s=WAIT_S) as client:
         with client.stream("endless") as stream:

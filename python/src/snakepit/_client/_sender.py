@@ -16,6 +16,7 @@ from snakepit._client._lists import Pages
 from snakepit._client._scope import Batch, Call, Page, Pause, Step, Steps
 from snakepit._client._traces import shorten
 from snakepit._transport._aio_endpoints import AsyncEndpoints
+from snakepit._transport._attempts import TIMEOUT_S
 from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._methods import AsyncTransport, Transport
 from snakepit.errors import SnakepitError
@@ -41,11 +42,11 @@ class Sender:
         return call.read(self.transport.unary(call.method, call.request, timeout_s=self.timeout_s))
 
     def try_send(self, call: Call[Any]) -> None:
-        """Send a call whose failure nobody could handle. After `timeout_s`, it goes on in the background."""
+        """Send a call in the background, ignoring its failure, and wait for it for up to `timeout_s`."""
 
         def send() -> None:
             with contextlib.suppress(SnakepitError):
-                Sender(self.transport).send(call)
+                Sender(self.transport, TIMEOUT_S).send(call)
 
         thread = threading.Thread(target=copy_context().run, args=(send,), daemon=True)
         # No thread can start while the interpreter shuts down.
@@ -104,11 +105,11 @@ class AsyncSender:
         return call.read(await self.transport.unary(call.method, call.request, timeout_s=self.timeout_s))
 
     async def try_send(self, call: Call[Any]) -> None:
-        """Send a call whose failure nobody could handle. After `timeout_s`, it goes on in the background."""
+        """Send a call in the background, ignoring its failure, and wait for it for up to `timeout_s`."""
 
         async def send() -> None:
             with contextlib.suppress(SnakepitError):
-                await AsyncSender(self.transport).send(call)
+                await AsyncSender(self.transport, TIMEOUT_S).send(call)
 
         _sending.add(task := asyncio.create_task(send()))
         task.add_done_callback(_sending.discard)

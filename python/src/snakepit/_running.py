@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextvars import ContextVar
 from typing import Any, Final, Literal, NoReturn, Protocol
 
@@ -154,7 +154,9 @@ class WorkflowBody(Protocol):
         """Run or replay a sync step."""
         ...
 
-    async def call_step_async(self, step: Any, positional: tuple[Any, ...], named: dict[str, Any]) -> Any:
+    def call_step_async(
+        self, step: Any, positional: tuple[Any, ...], named: dict[str, Any]
+    ) -> Awaitable[Any]:
         """Run or replay an async step."""
         ...
 

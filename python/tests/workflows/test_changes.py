@@ -224,10 +224,9 @@ def test_concurrent_sleeps_keep_their_timers_if_random_durations_coincide(start)
 def test_steps_of_0_6_are_compared_by_their_stored_arguments(order, ignored, expected):
     recorded = json.dumps({"order": {"id": 1, "gift": False}, "note": "old"}).encode()
     values = StepValues(lambda order, note: [order, note], "ship", converts=True)
-    assert (
-        Arguments(values, (order, "new"), {}, ignored).differences(Entry("start", full_arguments=recorded))
-        == expected
-    )
+    start = Entry("start")
+    start.full_arguments = recorded
+    assert Arguments(values, (order, "new"), {}, ignored).differences(start) == expected
 
 
 def test_only_parameters_can_be_ignored():

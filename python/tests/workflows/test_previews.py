@@ -193,9 +193,11 @@ def test_arguments_are_bound_as_python_binds_them(positional, names):
         expected = inspect.signature(function).bind(*positional, **named).arguments
     except TypeError:
         with pytest.raises(TypeError):
-            values.passed(tuple(positional), named)
+            values.bind(tuple(positional), named, with_defaults=False)
     else:
-        assert list(values.passed(tuple(positional), named).items()) == list(expected.items())
+        assert list(values.bind(tuple(positional), named, with_defaults=False).items()) == list(
+            expected.items()
+        )
 
 
 @dataclasses.dataclass(eq=False)

@@ -20,6 +20,7 @@ from snakepit._transport import _status, _trace_context
 from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S, Attempts
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
 from snakepit._transport._http2.failure import Failure
+from snakepit._transport._methods import Metadata
 from snakepit.errors import SnakepitError, Unknown
 from snakepit.worker._calls._callbacks import time_left_s
 from snakepit.worker._calls._outcome import FRAME_BYTES
@@ -37,34 +38,23 @@ _BROKEN: Final = "the stream to the node broke"
 class Append:
     """A request to add entries to a journal, and its answer."""
 
-    __slots__ = (
-        "_answered",
-        "attempts",
-        "error",
-        "invocation",
-        "is_answered",
-        "number",
-        "on_answer",
-        "request",
-        "request_id",
-        "response",
-        "trace",
-    )
+    number = 0
+    trace: Metadata = ()
+    # The retry policy, once it has failed.
+    attempts: Attempts | None = None
+    is_answered = False
+    response = b""
+    error: SnakepitError | None = None
+    # Called on another thread. Whoever sets it must check `is_answered` afterwards.
+    on_answer: Callable[[], None] | None = None
 
     def __init__(self, invocation: Invocation, request: AppendJournalRequest, request_id: str) -> None:
         self.invocation = invocation
         self.request = request.SerializeToString()
         self.request_id = request_id
-        # The jobs that it submits belong to the current span.
-        self.trace = _trace_context.of_current_span() if request_id and request.HasField("commit") else ()
-        self.number = 0
-        # The retry policy, once it has failed.
-        self.attempts: Attempts | None = None
-        self.is_answered = False
-        self.response = b""
-        self.error: SnakepitError | None = None
-        # Called on another thread. Whoever sets it must check `is_answered` afterwards.
-        self.on_answer: Callable[[], None] | None = None
+        if request_id and request.HasField("commit"):
+            # The jobs that it submits belong to the current span.
+            self.trace = _trace_context.of_current_span()
         self._answered = threading.Lock()
         self._answered.acquire()
 
@@ -208,10 +198,11 @@ class Appends:
         message = FromWorker()
         add = message.results.appends.add
         size = 0
-        while size < _BATCH_BYTES_MAX:
+        while self._unsent and size < _BATCH_BYTES_MAX:
             try:
                 append = self._unsent.popleft()
             except IndexError:
+                # Another thread was faster.
                 break
             if size and len(append.request) > _BATCH_BYTES_MAX:
                 self._unsent.appendleft(append)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
@@ -92,6 +92,7 @@ class Invocation:
         "thread_sensitive",
         "timeout_ms",
         "timer",
+        "wake",
     )
 
     def __init__(self, call: Call, entry: Entry, now: float) -> None:
@@ -121,6 +122,8 @@ class Invocation:
         self.suspend_request: threading.Event | None = None
         # Whether a workflow should suspend before its next step, because the worker may be killed during it.
         self.is_leaving = False
+        # Tells a workflow that waits for its steps to look at its state again. For any thread.
+        self.wake: Callable[[], None] | None = None
         # The value from `set_result`, if there is one.
         self.stated_result: tuple[object, ...] = ()
         # The description of the tables and arrays in the value that was encoded last.

@@ -77,6 +77,8 @@ class Cancellation:
             invocation.credits.stop()
         else:
             invocation.requested_stop = (kind, reason)
+        if (wake := invocation.wake) is not None:
+            wake()
         self._table.suspend_at_wait(sequence)
 
     def _send_report(self, report: Chunk) -> None:

@@ -21,7 +21,7 @@ from snakepit.worker._runtime import _output
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._wire._outbox import Outbox
 from snakepit.worker._workflows import _mistakes
-from snakepit.worker._workflows._body import Body
+from snakepit.worker._workflows._body import Body, WatchedBody
 from snakepit.worker._workflows._branches import Guess, with_best_guess
 from snakepit.worker._workflows._engine import Engine
 from snakepit.worker._workflows._journal import ClusterJournal
@@ -32,6 +32,7 @@ from snakepit.worker._workflows._parts import DraftSender
 from snakepit.worker._workflows._requests import arguments_of, plain
 from snakepit.worker._workflows._resources import Resources
 from snakepit.worker._workflows._step_runner import RequestScope, StepRunner
+from snakepit.worker._workflows._step_session import Environment
 
 # A workflow that is suspended again after this many results probably has a fan-out.
 _RESULT_WAITS_WARNING: Final = 50
@@ -142,7 +143,9 @@ class Attempt:
 
     def _run_with(self, guess: Guess, journal: ClusterJournal, *, is_dry_run: bool) -> _Run:
         invocation = self._invocation
-        steps = StepRunner(invocation, journal, self._tools, self._scope, guess.answers, sender=self._sender)
+        steps = StepRunner(
+            Environment(invocation, journal, guess.answers, self._sender), self._tools, self._scope
+        )
         engine = Engine(
             journal.history,
             journal,
@@ -151,7 +154,9 @@ class Attempt:
             is_dry_run=is_dry_run,
             is_leaving=lambda: invocation.is_leaving,
         )
-        body = Body(invocation, journal, engine, Resources(self._tools))
+        body = (WatchedBody if _mistakes.is_watching() else Body)(
+            invocation, journal, engine, Resources(self._tools)
+        )
         token = workflow_body.set(body)
         try:
             verdict = engine.run(lambda: self._call_function(engine, body))

@@ -6,8 +6,7 @@ import asyncio
 import contextlib
 import functools
 import traceback
-from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import Any, Final, NoReturn, cast
 
 from snakepit._client._ops import jobs, tools
@@ -29,14 +28,23 @@ from snakepit.worker._workflows._journal import ClusterJournal
 from snakepit.worker._workflows._loop import ReplayLoop, timer
 from snakepit.worker._workflows._losses import Losses
 from snakepit.worker._workflows._mistakes import unwatched
-from snakepit.worker._workflows._model import ERASED, NEVER, Condition, Outcome, Recorded, StepCall, Wait
-from snakepit.worker._workflows._outcomes import Plan, canonical
+from snakepit.worker._workflows._model import (
+    ERASED,
+    NEVER,
+    Condition,
+    Operation,
+    Outcome,
+    Recorded,
+    StepCall,
+    Wait,
+)
+from snakepit.worker._workflows._outcomes import canonical
 from snakepit.worker._workflows._requests import Requests, arguments_of, plain
 from snakepit.worker._workflows._resources import Resources
-from snakepit.worker._workflows._step_calls import step_call
+from snakepit.worker._workflows._step_calls import FunctionCall
 from snakepit.worker._workflows._stop_scopes import StopScope, current_scope
 
-# Its request is a function that makes a `Plan`. It passes through the session's transport, which knows
+# Its request is a function that makes an operation. It passes through the session's transport, which knows
 # whether the caller is async, and comes back to `send` or `send_async`.
 _PERFORM: Final[Method[Any, Any]] = Method("Perform", pb.StepResult, pb.StepResult)
 _QUESTION_BYTES_MAX: Final = 32 << 10
@@ -56,10 +64,13 @@ class Body:
         self._engine = engine
         self.losses = Losses(invocation, engine)
         self._requests = Requests(invocation, journal, engine, self.losses)
-        self._retry_delay_ms = invocation.entry.retry_delay_ms
+        # The defaults of its steps.
+        self._retries = journal.settings.retries
+        delay_ms = invocation.entry.retry_delay_ms
         if journal.settings.HasField("retry_delay_ms"):
-            self._retry_delay_ms = journal.settings.retry_delay_ms
-        self._submits: Counter[str] = Counter()
+            delay_ms = journal.settings.retry_delay_ms
+        self._retry_delay_ms = StepCall.retry_delay_ms if delay_ms is None else delay_ms
+        self._submits: dict[str, int] = {}
         # The log positions of the jobs that it has submitted, so that nobody else can replace their results.
         self._children: dict[str, int] = {}
         for outcome in engine.remainder.dropped.values():
@@ -91,30 +102,29 @@ class Body:
 
     # --- steps ---
 
-    @unwatched
     def call_step(self, step: Step, positional: tuple[Any, ...], named: dict[str, Any]) -> Any:
         """Run or replay a sync step."""
         if self._engine.is_async:
             self._warn_of_timeout(step)
-        return self._perform(self._plan_step(step, positional, named, is_threaded=False))
+        return self._perform(self._new_call(step, positional, named, is_concurrent=False))
 
-    async def call_step_async(
+    def call_step_async(
         self,
         step: Step,
         positional: tuple[Any, ...],
         named: dict[str, Any],
         guard: Callable[[StepCall], None] | None = None,
-    ) -> Any:
+    ) -> Awaitable[Any]:
         """Run or replay a step, while other tasks continue. `guard` may adapt it to a stop."""
-        plan = self._plan_async_step(step, positional, named, is_threaded=True)
+        call = self._new_call(step, positional, named, is_concurrent=True)
         if guard is not None:
-            guard(cast("StepCall", plan.operation))
-        return await self._perform_async(plan)
+            guard(call)
+        return self._perform_async(call)
 
     @unwatched
     def has_begun(self, step: Step, positional: tuple[Any, ...]) -> bool:
         """Whether an earlier attempt has begun the next call of a step with these arguments."""
-        return self._engine.has_begun(step_call(step, positional, {}, is_threaded=True))
+        return self._engine.has_begun(FunctionCall(step, positional, {}, is_concurrent=True))
 
     @contextlib.contextmanager
     def stop_scope(self) -> Iterator[None]:
@@ -145,7 +155,11 @@ class Body:
             return None
         step = SYNC_STEPS[call.func]
         self._warn_of_timeout(step)
-        return self.call_step_async(step, call.args, call.keywords)
+
+        async def run() -> Any:
+            return await self.call_step_async(step, call.args, call.keywords)
+
+        return run()
 
     def _warn_of_timeout(self, step: Step) -> None:
         if step.timeout_s is not None:
@@ -157,28 +171,22 @@ class Body:
                 "hint: use @step(timeout_s=…)"
             )
 
-    def _plan_step(
-        self, step: Step, positional: tuple[Any, ...], named: dict[str, Any], *, is_threaded: bool
-    ) -> Plan:
-        name = step.short_name
+    def _new_call(
+        self, step: Step, positional: tuple[Any, ...], named: dict[str, Any], *, is_concurrent: bool
+    ) -> StepCall:
         if step.is_generator:
-            self.refuse(f"step {name} is a generator, whose items can't be recorded", _STREAM_HINT)
-        self.last_step = name
-        operation = step_call(step, positional, named, is_threaded=is_threaded)
-        operation.retries = self._journal.settings.retries if step.retries is None else step.retries
-        delay_ms = self._retry_delay_ms if step.retry_delay_ms is None else step.retry_delay_ms
-        if delay_ms is not None:
-            operation.retry_delay_ms = delay_ms
-        return Plan(operation, lambda recorded: step.values.results.read(recorded.result or pb.StepResult()))
-
-    # A coroutine can't be `unwatched` as a whole.
-    _plan_async_step = unwatched(_plan_step)
+            self.refuse(f"step {step.short_name} is a generator, whose items can't be recorded", _STREAM_HINT)
+        self.last_step = step.short_name
+        call = FunctionCall(step, positional, named, is_concurrent=is_concurrent)
+        call.retries = self._retries if step.retries is None else step.retries
+        call.retry_delay_ms = self._retry_delay_ms if step.retry_delay_ms is None else step.retry_delay_ms
+        return call
 
     # --- waits ---
 
     def sleep(self, seconds: float) -> None:
         """Wait for a timer."""
-        self._perform(Plan(timer(seconds), lambda _: None))
+        self._perform(timer(seconds))
 
     def wait_for(self, scope: Scope, wait: SignalWait) -> Call[Any]:
         """Wait for a signal."""
@@ -201,7 +209,7 @@ class Body:
 
         condition = Condition(WaitCondition(variable=name, by=[by]), skips_consumed=not shared)
         operation = Wait("signal", name, canonical({"by": by}), condition=condition, timeout_ms=timeout_ms)
-        return _call(lambda **_: Plan(operation, read, on_timeout))
+        return _waiting(operation, read, on_timeout)
 
     def ask(
         self, scope: Scope, value: object, by: list[str], timeout_ms: int, default: object
@@ -213,18 +221,17 @@ class Body:
             raise Invalid(f"a question has at most {_QUESTION_BYTES_MAX} bytes", hint="link to the details")
         arguments = canonical({"value": plain(question.value, question.binary_value), "by": sorted(by)})
         condition = Condition(WaitCondition(by=by), question)
-        plan = Plan(
+        return _waiting(
             Wait("ask", "ask", arguments, condition=condition, timeout_ms=timeout_ms),
             lambda recorded: Answer(recorded.decode(), recorded.data.decode()),
             lambda: Answer(_or_raise(default, "nobody answered the question"), ""),
         )
-        return _call(lambda **_: plan)
 
     def wait_for_jobs(self, scope: Scope, names: list[str], timeout_ms: int) -> Call[bool]:
         """Wait for the end of several jobs. False after the timeout."""
         self._require_own(scope)
         operation = self._join("wait_for", names, timeout_ms)
-        return _call(lambda **_: Plan(operation, lambda _: True, lambda: False))
+        return _waiting(operation, lambda _: True, lambda: False)
 
     def result(self, job: jobs.Address, timeout_ms: int | None) -> Call[pb.Job]:
         """Wait for the end of a job."""
@@ -239,9 +246,7 @@ class Body:
 
         self.result_waits += 1
         operation = self._join("result", [job.name], timeout_ms)
-        return _call(
-            lambda **_: Plan(operation, lambda recorded: pb.Job.FromString(recorded.data), on_timeout)
-        )
+        return _waiting(operation, lambda recorded: pb.Job.FromString(recorded.data), on_timeout)
 
     def _join(self, name: str, names: Sequence[str], timeout_ms: int) -> Wait:
         condition = Condition(WaitCondition(jobs={child: self._children.get(child, 0) for child in names}))
@@ -271,10 +276,10 @@ class Body:
         """Run or replay a request."""
         return await self._perform_async(self._plan_request(method, request, is_async=True))
 
-    def _plan_request(self, method: Method[Any, Any], request: Any, *, is_async: bool) -> Plan:
+    def _plan_request(self, method: Method[Any, Any], request: Any, *, is_async: bool) -> Operation:
         if method is _PERFORM:
-            plan: Plan = request(is_async=is_async)
-            return plan
+            operation: Operation = request(is_async=is_async)
+            return operation
         if isinstance(request, pb.RetryJobRequest) and self._requests.is_own(request.session_id):
             self._children.pop(request.name, None)
         return self._requests.plan(method, request, is_async=is_async)
@@ -288,7 +293,7 @@ class Body:
     def job_name(self, submit: pb.Submit) -> str:
         """A name for a job, which is the same in every attempt."""
         call = canonical([submit.tool, arguments_of(submit)])
-        self._submits[call] += 1
+        self._submits[call] = self._submits.get(call, 0) + 1
         return self._journal.derive(f"{call}#{self._submits[call]}")
 
     def is_stopped(self) -> bool:
@@ -298,9 +303,9 @@ class Body:
             is_stopped = self._journal.is_stopped()
             return Outcome("ok", Recorded(_outcomes.encode(is_stopped)), saw_stop=is_stopped)
 
-        return bool(
-            self._perform(Plan(self._requests.session_operation("stopped", {}, run), Recorded.decode))
-        )
+        operation = self._requests.session_operation("stopped", {}, run)
+        operation.read = Recorded.decode
+        return bool(self._perform(operation))
 
     def restart(self, arguments: Mapping[str, Any]) -> None:
         """Begin a new round with these arguments, once the function has returned."""
@@ -311,21 +316,21 @@ class Body:
 
     # --- performing operations ---
 
-    def _perform(self, plan: Plan) -> Any:
-        if isinstance(plan.operation, Wait) and self._engine.is_async:
+    def _perform(self, operation: Operation) -> Any:
+        if self._engine.is_async and isinstance(operation, Wait):
             self.refuse("an async workflow waits without await", "use AsyncSession and asyncio.sleep")
         if self.losses.exist:
-            self.losses.check_operation(plan.operation)
-        return self._unwrap(plan, self._engine.call(plan.operation))
+            self.losses.check_operation(operation)
+        return self._unwrap(operation, self._engine.call(operation))
 
-    async def _perform_async(self, plan: Plan) -> Any:
+    async def _perform_async(self, operation: Operation) -> Any:
         if not isinstance(asyncio._get_running_loop(), ReplayLoop):
             self.refuse("the workflow runs its own event loop", "define it with async def")
         if self.losses.exist:
-            self.losses.check_operation(plan.operation)
-        return self._unwrap(plan, await self._engine.call_async(plan.operation))
+            self.losses.check_operation(operation)
+        return self._unwrap(operation, await self._engine.call_async(operation))
 
-    def _unwrap(self, plan: Plan, outcome: Outcome) -> Any:
+    def _unwrap(self, operation: Operation, outcome: Outcome) -> Any:
         """The first run also gets what was stored, so a replay can't differ from it."""
         recorded = outcome.value or Recorded()
         if recorded.restored:
@@ -333,19 +338,19 @@ class Body:
         if outcome.status == "cancelled":
             raise asyncio.CancelledError
         if outcome.status == "timeout":
-            return plan.on_timeout()
+            return cast("Wait", operation).on_timeout()
         if recorded.children:
             self._children.update(recorded.children)
         if recorded.is_erased:
             self._engine.fail(mark_final(Refused(ERASED)))
         try:
             if outcome.status == "ok":
-                return plan.read(recorded)
+                return operation.read(recorded)
             error = _outcomes.exception_of(recorded)
             self.losses.note(error, recorded)
         except Exception as cause:
             what = "result" if outcome.status == "ok" else "exception"
-            author = f"step {plan.operation.name}" if plan.operation.kind == "step" else "an operation"
+            author = f"step {operation.name}" if operation.kind == "step" else "an operation"
             self._engine.block(
                 f"the stored {what} of {author} no longer fits its class or annotation",
                 "keep its old fields and give new ones a default, or roll back",
@@ -356,6 +361,13 @@ class Body:
         finally:
             # A cycle would leave the cleanup of the callers' generators to the garbage collector.
             del error
+
+
+class WatchedBody(Body):
+    """While `_mistakes` watches the function, its steps still run at full speed."""
+
+    call_step = unwatched(Body.call_step)
+    _new_call = unwatched(Body._new_call)
 
 
 def failed_step(error: BaseException) -> str:
@@ -371,9 +383,9 @@ def failed_step(error: BaseException) -> str:
             continue
         seen.add(id(error))
         for frame, _ in traceback.walk_tb(error.__traceback__):
-            plan: Plan | None = frame.f_locals.get("plan") if frame.f_code is Body._unwrap.__code__ else None
-            if plan is not None and plan.operation.kind == "step":
-                return plan.operation.name
+            operation = frame.f_locals.get("operation") if frame.f_code is Body._unwrap.__code__ else None
+            if isinstance(operation, Operation) and operation.kind == "step":
+                return operation.name
         if (cause := error.__cause__ or error.__context__) is not None:
             errors.append(cause)
         if isinstance(error, BaseExceptionGroup):
@@ -381,8 +393,13 @@ def failed_step(error: BaseException) -> str:
     return ""
 
 
-def _call(plan: Callable[..., Plan]) -> Call[Any]:
+def _call(plan: Callable[..., Operation]) -> Call[Any]:
     return Call(_PERFORM, plan, lambda result: result)
+
+
+def _waiting(wait: Wait, read: Callable[[Recorded], Any], on_timeout: Callable[[], Any]) -> Call[Any]:
+    wait.read, wait.on_timeout = read, on_timeout
+    return _call(lambda **_: wait)
 
 
 def _or_raise(default: object, problem: str) -> object:

@@ -39,11 +39,13 @@ class Guess:
 
     def choose_if_best(self) -> bool:
         """At the end of a replay: choose this guess, unless another one might fit better."""
+        self.is_chosen = self.is_chosen or not self.answers or self._is_unrivalled()
+        return self.is_chosen
+
+    def _is_unrivalled(self) -> bool:
         unmatched, contradictions, loose = self.misfit()
         is_settled = not loose or self.recorded.issuperset(self.answers)
-        if not self.answers or (is_settled and not unmatched and not contradictions):
-            self.is_chosen = True
-        return self.is_chosen
+        return is_settled and not unmatched and not contradictions
 
 
 def with_best_guess(run: Callable[[Guess], T]) -> T:

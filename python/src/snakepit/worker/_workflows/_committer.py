@@ -23,33 +23,36 @@ class Committer:
         # Each with the tick during which it was scheduled.
         self.scheduled: dict[Callable[[], None], int] = {}
         self._tick = 0
-        self._busy_tick = 0
-        self._is_needed = threading.Event()
+        self._is_needed = False
+        self._wake_up = threading.Event()
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
 
     def schedule(self, commit: Callable[[], None]) -> None:
         """Call a function on another thread after a full tick, unless it is removed from `scheduled`."""
         self.scheduled.setdefault(commit, self._tick)
-        self._busy_tick = self._tick
-        if not self._is_needed.is_set():
-            with self._lock:
-                self._is_needed.set()
-                if self._thread is None or not self._thread.is_alive():
-                    self._thread = _threads.start("commit-timer", self._run)
+        if not self._is_needed:
+            self._wake()
+
+    def _wake(self) -> None:
+        with self._lock:
+            self._is_needed = True
+            self._wake_up.set()
+            if self._thread is None or not self._thread.is_alive():
+                self._thread = _threads.start("commit-timer", self._run)
 
     def _run(self) -> None:
-        while True:
-            if self._tick > self._busy_tick + _IDLE_TICKS_MAX:
-                self._is_needed.clear()
-                if not self.scheduled:
-                    self._is_needed.wait()
-            time.sleep(_TICK_S)
-            for commit, tick in self.scheduled.copy().items():
-                if tick < self._tick:
-                    self.scheduled.pop(commit, None)
-                    commit()
-            self._tick += 1
+        while self._wake_up.wait():
+            with self._lock:
+                self._is_needed = False
+                self._wake_up.clear()
+            for _ in range(_IDLE_TICKS_MAX):
+                time.sleep(_TICK_S)
+                for commit, tick in self.scheduled.copy().items():
+                    if tick < self._tick:
+                        self.scheduled.pop(commit, None)
+                        commit()
+                self._tick += 1
 
 
 COMMITTER: Final = Committer()

@@ -48,7 +48,6 @@ from snakepit.worker._workflows._previews import is_own_preview, preview
 from snakepit.worker._workflows._sources import Sources
 
 T = TypeVar("T")
-_Encoded = tuple[Entry, bytes]
 
 # Limits for one request. An entry that is larger than that is sent alone.
 _BATCH_ENTRIES_MAX: Final = 64
@@ -88,12 +87,9 @@ class ClusterJournal:
         # The committer's thread flushes too. After a failure, nothing is sent again.
         self._lock = threading.RLock()
         self._failure: Verdict | None = None
-        self._staged: list[_Encoded] = []
-        self._staged_bytes = 0
         self.unconfirmed: Append | None = None
-        self._unconfirmed_entries: list[_Encoded] = []
         self._losses = invocation.steps.trail.losses
-        self._stored_losses: set[str] = set()
+        self._recorded_losses: set[str] = set()
         self.sources = Sources(invocation)
         self._set_clock(invocation.call.job.now_ms)
         self.transport = invocation.callbacks.transport(invocation)
@@ -104,7 +100,6 @@ class ClusterJournal:
         self._half_full = self.settings.entries_max // 2
         if self.settings.is_stopped and invocation.stop_request is not None:
             invocation.stop_request.set()
-        self._length = len(self.history.entries)
         # The number of restarts so far, and the arguments of the latest one.
         self.round = 0
         self.arguments: pb.Submit | None = None
@@ -114,6 +109,9 @@ class ClusterJournal:
         if first is not None and first.phase == "restart" and first.outcome is not None:
             self.round, self.history.cursors = first.options
             self.arguments = pb.Submit.FromString((first.outcome.value or _NO_VALUE).data)
+        self._begin_batch(len(self.history.entries))
+        # A restart resets the length, which then no longer identifies an append.
+        self._needs_id = self.round > 0 and self._length == 1
 
     def _load(self) -> pb.LoadJournalResponse:
         count = 0
@@ -131,7 +129,7 @@ class ClusterJournal:
             count += len(page.entries)
             for entry in map(_decode, page.entries):
                 self.sources.note(entry)
-                self._stored_losses.update(entry.losses)
+                self._recorded_losses.update(entry.losses)
                 self._losses.update(dict.fromkeys(entry.losses))
                 if entry.phase == "retry":
                     self.history.retries[entry.start] = entry
@@ -172,8 +170,11 @@ class ClusterJournal:
         """Add an entry to the next commit."""
         with self._lock:
             message = self._prepare(entry, operation)
-            self._staged.append((entry, message))
-            self._staged_bytes += len(message)
+            self._staged.append(message)
+            self._room_bytes -= len(message)
+            self._staged_length = entry.number or self._staged_length
+            if entry.kind != "step" or not entry.number:
+                self._needs_id = True
         if entry.outcome is None:
             return
         if entry.kind in RUNS_CODE:
@@ -183,33 +184,48 @@ class ClusterJournal:
             self.flush()
             self.wait()
 
+    def _begin_batch(self, length: int) -> None:
+        """Collect the entries that follow this many."""
+        self._staged: list[bytes] = []
+        self._length = self._staged_length = length
+        self._room_bytes = self._batch_bytes_max
+        # The starts and ends of steps need none, because the journal's length identifies their append.
+        self._needs_id = False
+
     def flush(self) -> None:
         """Send the staged entries."""
         if self._staged:
             with self._lock:
-                self.wait()
-                if staged := self._staged:
-                    self.unconfirmed = self._send(staged, None)
-                    self._unconfirmed_entries, self._staged, self._staged_bytes = staged, [], 0
+                if self.unconfirmed or self._failure:
+                    self.wait()
+                if self._staged:
+                    request = pb.AppendJournalRequest(length=self._length, entries=self._staged)
+                    self.unconfirmed = self._send(request, self._needs_id)
+                    self._begin_batch(self._staged_length)
         elif self._failure or ((append := self.unconfirmed) and append.error):
             self.wait()
 
     def wait(self) -> None:
         """Wait until the entries that were sent are committed."""
         with self._lock:
-            if self.unconfirmed is not None:
+            if (append := self.unconfirmed) is not None:
                 try:
                     try:
-                        self._confirm(self.unconfirmed, self._unconfirmed_entries)
+                        append.wait()
                     except Invalid:
-                        # A step would run again if its end were lost with a later entry that exceeds a limit.
-                        for entry in self._unconfirmed_entries:
-                            self._confirm(self._send([entry], None), [entry])
+                        self._send_one_by_one(pb.AppendJournalRequest.FromString(append.request))
                 except SnakepitError as error:
                     self._failure = self._abort(error).verdict
                 self.unconfirmed = None
             if self._failure is not None:
                 raise Abort(self._failure)
+
+    def _send_one_by_one(self, rejected: pb.AppendJournalRequest) -> None:
+        """A step would run again if its end were lost with a later entry that exceeds a limit."""
+        length = rejected.length
+        for message in rejected.entries:
+            self._send(pb.AppendJournalRequest(length=length, entries=[message]), needs_id=True).wait()
+            length += JobEntryRecorded.FromString(message).phase != "retry"
 
     def _flush_in_background(self) -> None:
         """Flush without blocking, because all attempts share the committer's thread."""
@@ -233,8 +249,9 @@ class ClusterJournal:
             with self._lock:
                 message = self._prepare(entry, operation)
                 self.wait()
-                return _decode(self._commit([*self._staged, (entry, message)], changes.request).last)
+                return _decode(self._commit(entry, message, changes.request).last)
         except SnakepitError as error:
+            self._recorded_losses.difference_update(entry.losses)
             if _outcomes.is_transient(error):
                 raise self.interruption(error) from None
             # If the entries were the cause, this ends the attempt.
@@ -246,14 +263,17 @@ class ClusterJournal:
                     raise Rejected(None) from None
             raise Rejected(_outcomes.failure(error)) from None
 
-    def _commit(self, entries: list[_Encoded], changes: pb.CommitRequest) -> pb.AppendJournalResponse:
+    def _commit(self, entry: Entry, message: bytes, changes: pb.CommitRequest) -> pb.AppendJournalResponse:
+        request = pb.AppendJournalRequest(
+            length=self._length, entries=[*self._staged, message], commit=changes
+        )
         try:
-            response = self._confirm(self._send(entries, changes), entries)
+            response = self._send(request, needs_id=True).wait()
         except SnakepitError as error:
             if _outcomes.is_transient(error):
                 self._failure = self._abort(error).verdict
             raise
-        self._staged, self._staged_bytes = [], 0
+        self._begin_batch(entry.number)
         return pb.AppendJournalResponse.FromString(response)
 
     def restart(self, arguments: pb.Submit, shown: dict[str, Any], cursors: Mapping[str, int]) -> None:
@@ -267,26 +287,28 @@ class ClusterJournal:
 
     def _prepare(self, entry: Entry, operation: Operation | None) -> bytes:
         """Encode an entry, and make room for it in the next request."""
-        if entry.number >= self._half_full:
-            self._check_length(entry, operation)
-        if entry.number == 1:
-            invocation = self._invocation
-            entry.origin = [invocation.callbacks.session(invocation).caller, invocation.call.job.due_ms]
-        if self._losses and entry.number:
-            sent = self._stored_losses.union(*(it.losses for it, _ in self._unconfirmed_entries))
-            if new := [it for it in self._losses.copy() if entry.number == 1 or it not in sent]:
-                entry.losses = new
+        if self._losses or not 1 < entry.number < self._half_full:
+            self._annotate(entry, operation)
         if entry.outcome is not None and operation is not None:
             self.sources.add(entry, entry.outcome, operation)
         if release := self.history.release:
             entry.release = release
         message = _encode(entry, operation, self.sources)
-        if (
-            self._staged_bytes + len(message) > self._batch_bytes_max
-            or len(self._staged) == _BATCH_ENTRIES_MAX
-        ):
+        if len(message) > self._room_bytes or len(self._staged) == _BATCH_ENTRIES_MAX:
             self.flush()
         return message
+
+    def _annotate(self, entry: Entry, operation: Operation | None) -> None:
+        if entry.number >= self._half_full:
+            self._check_length(entry, operation)
+        if entry.number == 1:
+            call = self._invocation.call
+            caller = call.principal or self._invocation.callbacks.session(self._invocation).caller
+            entry.origin = [caller, call.job.due_ms]
+            self._recorded_losses.clear()
+        if entry.number and (new := [it for it in self._losses.copy() if it not in self._recorded_losses]):
+            entry.losses = new
+            self._recorded_losses.update(new)
 
     def _check_length(self, entry: Entry, operation: Operation | None) -> None:
         entries_max = self.settings.entries_max
@@ -297,25 +319,11 @@ class ClusterJournal:
             problem = f"its journal has reached limits.journal_entries_max, which is {entries_max}"
             raise Abort(Verdict("blocked", f"{problem}; hint: raise the limit, and {hint}"))
 
-    def _send(self, entries: list[_Encoded], changes: pb.CommitRequest | None) -> Append:
+    def _send(self, request: pb.AppendJournalRequest, needs_id: bool) -> Append:
         COMMITTER.scheduled.pop(self._flush_in_background, None)
-        request = pb.AppendJournalRequest(length=self._length, commit=changes)
-        # Otherwise the length identifies it. A restart resets the length.
-        needs_id = changes is not None or (self.round > 0 and self._length == 1)
-        for entry, message in entries:
-            request.entries.append(message)
-            needs_id = needs_id or entry.kind != "step" or entry.phase == "retry"
         append = Append(self._invocation, request, request_id() if needs_id else "")
         self._appends.send(append)
         return append
-
-    def _confirm(self, append: Append, entries: list[_Encoded]) -> bytes:
-        response = append.wait()
-        for entry, _ in entries:
-            self._length += entry.phase != "retry"
-            if entry.losses:
-                self._stored_losses.update(entry.losses)
-        return response
 
     # --- waits ---
 
@@ -395,11 +403,7 @@ def record_job(job: pb.Job) -> Recorded:
 
 
 def _as_map(text: bytes) -> pb.StepResult:
-    shown = pb.StepResult()
-    value = shown.value
-    value.type_url = _MAP_URL
-    value.value = text
-    return shown
+    return pb.StepResult(value={"type_url": _MAP_URL, "value": text})
 
 
 def _shown_arguments(operation: Operation, sources: Sources) -> pb.StepResult:
@@ -440,9 +444,8 @@ def _decode(stored: pb.JournalEntry) -> Entry:
     message = JobEntryRecorded.FromString(stored.entry)
     line, _, data = message.state.partition(b"\n")
     state: dict[str, Any] = json.loads(line)
-    entry = Entry(
-        message.phase, message.number, start=message.start, deadline_ms=message.deadline_ms or NEVER
-    )
+    entry = Entry(message.phase, message.number, start=message.start)
+    entry.deadline_ms = message.deadline_ms or NEVER
     entry.kind, entry.name, entry.__dict__ = message.kind, message.operation, state
     # Journals of releases up to 0.10.0 name a tool to which their sealed job has already sent arguments.
     if tool := state.get("outside_tool"):

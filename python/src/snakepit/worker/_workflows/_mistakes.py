@@ -92,14 +92,19 @@ def warn(*, is_test: bool) -> contextlib.AbstractContextManager[None]:
     return watch(functools.cache(lambda mistake: contextvars.Context().run(show, mistake)))
 
 
+def is_watching() -> bool:
+    """Whether `watch` is active on this thread."""
+    return getattr(sys.getprofile(), "func", None) is _on_event
+
+
 def unwatched(function: Callable[P, T]) -> Callable[P, T]:
     """Run code that isn't part of the workflow's function at full speed."""
 
     @functools.wraps(function)
     def call(*positional: P.args, **named: P.kwargs) -> T:
-        hook = sys.getprofile()
-        if getattr(hook, "func", None) is not _on_event:
+        if not is_watching():
             return function(*positional, **named)
+        hook = sys.getprofile()
         sys.setprofile(None)
         try:
             return function(*positional, **named)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextvars
-import hashlib
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from hashlib import sha256
+from types import MappingProxyType
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 from snakepit._client._ops.commits import Attempts
@@ -85,15 +86,14 @@ class Retry:
     answer: str = ""
 
 
-@dataclass(slots=True)
-class Recorded:
+class Recorded(NamedTuple):
     """The value of an outcome. Readers of the log see `result`, while `data` is only for replays."""
 
     result: pb.StepResult | None = None
     data: bytes = b""
     # The node's response to the operation's changes, and the log positions of the jobs among them.
-    changed: Mapping[str, pb.Changed] = field(default_factory=dict)
-    children: Mapping[str, int] = field(default_factory=dict)
+    changed: Mapping[str, pb.Changed] = MappingProxyType({})
+    children: Mapping[str, int] = MappingProxyType({})
     # Whether it came from a sealed session whose subject has been erased since. `data` then has no values.
     is_erased: bool = False
     # What a step has read back from `result` to check it. The first reader takes it out instead of reading.
@@ -124,8 +124,7 @@ class Drafts(Protocol):
         ...
 
 
-@dataclass(slots=True)
-class Outcome:
+class Outcome(NamedTuple):
     """How an operation, or one try of it, has ended. The engine doesn't look at `value` or `changes`."""
 
     status: str
@@ -154,18 +153,6 @@ class Condition(NamedTuple):
     question: pb.StepResult | None = None
     # Whether it skips the writes that other jobs had consumed before this job's first submit.
     skips_consumed: bool = False
-
-
-@dataclass(slots=True)
-class StepCode:
-    """A step's function, and how to store what that returns. `is_threaded` gives it a thread of its own."""
-
-    function: Callable[[], Any]
-    record: Callable[[Any], Recorded]
-    is_async: bool
-    is_threaded: bool = False
-    timeout_s: float | None = None
-    context: contextvars.Context = field(default_factory=contextvars.copy_context)
 
 
 class Inputs(Protocol):
@@ -206,6 +193,8 @@ class Operation:
     needs_archive: bool = field(default=False, init=False)
     # The other sessions that it has read in this attempt.
     sources: set[str] = field(default_factory=set)
+    # Turns the value of a success into what the caller gets.
+    read: Callable[[Recorded], Any] = lambda _: None
 
     # The engine sets the rest.
     key: str = field(default="", init=False)
@@ -236,7 +225,15 @@ class Request(Operation):
 class StepCall(Operation):
     """A call of a step, or a relay."""
 
-    code: StepCode
+    # Runs one try, and turns its result into what the journal stores.
+    code: Callable[[], Any]
+    record: Callable[[Any], Recorded] = Recorded
+    is_async: bool = False
+    # Whether a sync try gets a thread of its own.
+    is_threaded: bool = False
+    timeout_s: float | None = None
+    # Each try runs in a copy of the caller's context.
+    context: contextvars.Context = field(default_factory=contextvars.copy_context)
     retries: int = 0
     retry_delay_ms: int = 1000
     # Whether a stop ends it between two tries. By default, it does if the step is polling.
@@ -270,6 +267,8 @@ class Wait(Operation):
 
     condition: Condition | None = None
     timeout_ms: int = NEVER
+    # Returns what the caller gets after a timeout, or raises.
+    on_timeout: Callable[[], Any] = lambda: None
     # Whether its deadline limits other work, as that of `asyncio.timeout` does.
     limits_work: bool = False
     # Whether a poll has reported that it skips a write.
@@ -285,18 +284,7 @@ class Entry:
     set only if they differ from their defaults. The node's `jobs/entry.rs` reads some of them.
     """
 
-    __slots__ = (
-        "__dict__",
-        "deadline_ms",
-        "full_arguments",
-        "has_failed",
-        "kind",
-        "name",
-        "number",
-        "outcome",
-        "phase",
-        "start",
-    )
+    __slots__ = ("__dict__", "deadline_ms", "kind", "name", "number", "outcome", "phase", "start")
 
     key = ""
     time_ms = 0
@@ -330,26 +318,19 @@ class Entry:
     # In an attempt's first entry: the function's clock since the previous one.
     resumed_ms = 0
 
+    # These are derived when an entry is loaded. In an end: whether a step, a tool or a job has failed.
+    has_failed = False
+    full_arguments = b""
+
     def __init__(
-        self,
-        phase: str,
-        number: int = 0,
-        time_ms: int = 0,
-        outcome: Outcome | None = None,
-        *,
-        start: int = 0,
-        deadline_ms: int = NEVER,
-        full_arguments: bytes = b"",
+        self, phase: str, number: int = 0, time_ms: int = 0, outcome: Outcome | None = None, start: int = 0
     ) -> None:
         self.phase = phase
         self.number = number
         self.kind = self.name = ""
         self.start = start
-        self.deadline_ms = deadline_ms
+        self.deadline_ms = NEVER
         self.outcome = outcome
-        self.full_arguments = full_arguments
-        # In a stored end: whether a step, a called tool or an awaited job has failed.
-        self.has_failed = False
         if time_ms:
             self.time_ms = time_ms
 
@@ -433,7 +414,10 @@ class StepExecutor(Protocol):
         ...
 
     def collect(self, timeout_ms: int) -> Sequence[tuple[StepCall, Outcome | None]]:
-        """The tries that have ended, after waiting up to this long for one. None if a try hasn't begun."""
+        """The tries that have ended, after waiting up to this long for one. None if a try hasn't begun.
+
+        The wait also ends once a step is parked, or the attempt is cancelled.
+        """
         ...
 
     def pause(self, duration_ms: int) -> bool:
@@ -448,10 +432,12 @@ def describe(operation: Operation | Entry) -> str:
     return f"step {operation.name}" if operation.kind == "step" else f"session.{operation.name}"
 
 
-def digest(parts: Iterable[str]) -> str:
+def digest(text: str) -> str:
     """The hash in keys."""
-    data = "\0".join(parts).encode()
-    hashed = hashlib.sha256(data[:_HASHED_BYTES_MAX])
-    for start in range(_HASHED_BYTES_MAX, len(data), _HASHED_BYTES_MAX):
+    data = text.encode()
+    if len(data) <= _HASHED_BYTES_MAX:
+        return sha256(data).hexdigest()[:32]
+    hashed = sha256()
+    for start in range(0, len(data), _HASHED_BYTES_MAX):
         hashed.update(data[start : start + _HASHED_BYTES_MAX])
     return hashed.hexdigest()[:32]

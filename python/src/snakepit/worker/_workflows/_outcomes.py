@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._values import _tool_values
@@ -15,7 +14,7 @@ from snakepit.errors import DataLoss, Exhausted, SnakepitError, Unavailable
 from snakepit.worker._runtime._tracebacks import format_error
 from snakepit.worker._workflows import _failures
 from snakepit.worker._workflows._failure_filter import credentials
-from snakepit.worker._workflows._model import Operation, Outcome, Recorded, Retry
+from snakepit.worker._workflows._model import Outcome, Recorded, Retry
 
 # The log shows this much of a value that it doesn't need for a replay.
 PREVIEW_BYTES_MAX: Final = 4 << 10
@@ -25,14 +24,6 @@ _TRACEBACK_CHARS_MAX: Final = 8 << 10
 canonical: Final = json_writer(sort_keys=True, ensure_ascii=False)
 # ASCII text, with the keys in their own order.
 compact_json: Final = json_writer()
-
-
-class Plan(NamedTuple):
-    """An operation, and how its caller gets a result from it. `on_timeout` returns or raises instead."""
-
-    operation: Operation
-    read: Callable[[Recorded], Any]
-    on_timeout: Callable[[], Any] = lambda: None
 
 
 def encode(value: object, name: str = "value") -> pb.StepResult:

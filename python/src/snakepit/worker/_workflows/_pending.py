@@ -8,7 +8,6 @@ from typing import TypeVar
 from snakepit.worker._workflows._model import Operation, StepCall, Wait, digest
 
 T = TypeVar("T", bound=Operation)
-V = TypeVar("V")
 
 
 class Pending:
@@ -78,11 +77,11 @@ class Pending:
 
     def stop_key(self) -> str:
         """Identifies the point at which a stop arrives."""
-        return digest(sorted(self.by_key))
+        return digest("\0".join(sorted(self.by_key)))
 
 
 def _call_of(operation: Operation) -> str:
-    return digest([operation.kind, operation.name, operation.arguments])
+    return digest(f"{operation.kind}\0{operation.name}\0{operation.arguments}")
 
 
 def select(operations: Mapping[T, object], blocker: Operation | None) -> list[T]:
@@ -90,10 +89,3 @@ def select(operations: Mapping[T, object], blocker: Operation | None) -> list[T]
     if blocker is None:
         return list(operations)
     return [blocker] if blocker in operations else []  # type: ignore[list-item]
-
-
-def take_first(operations: dict[T, V], blocker: Operation | None) -> tuple[T, V] | None:
-    """Remove and return the first of them, if there is one."""
-    for operation in operations if blocker is None else select(operations, blocker):
-        return operation, operations.pop(operation)
-    return None

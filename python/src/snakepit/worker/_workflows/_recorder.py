@@ -38,11 +38,13 @@ from snakepit.worker._workflows._model import (
     Wait,
     describe,
 )
-from snakepit.worker._workflows._pending import Pending, select, take_first
+from snakepit.worker._workflows._pending import Pending, select
 from snakepit.worker._workflows._stop_scopes import StopScope, is_overtaking
 
 # How often waits are polled during an attempt. A suspended job is woken instead.
 POLL_INTERVAL_MS: Final = 200
+# While only steps run, nothing needs a poll. This limits how late a failed append or a block is noticed.
+_STEPS_WAIT_MS: Final = 2000
 _WAIT_MS_MIN: Final = 5
 # After a longer sleep or backoff, the cost of a replay hardly matters.
 _SHORT_WAIT_MS_MAX: Final = 1000
@@ -81,6 +83,8 @@ class Recorder:
         # A round's first entry gets the time at which its attempt began, which `now` has already returned.
         self._is_first = not remainder.entries
         self._resumed_ms = remainder.resumed_ms if remainder.entries else 0
+        # The length before this attempt's first entry.
+        self._stored_length = self._length
         self._running_steps: set[StepCall] = set()
         # The running steps that were parked when this round of `next_entry` began.
         self._parked_steps: set[StepCall] = set()
@@ -93,7 +97,7 @@ class Recorder:
         """Record the cut of a retry, which the replay has already applied."""
         if (cut := self._remainder.new_cut) is not None:
             self._journal.stage(cut, None)
-            self._length = cut.number
+            self._length = self._stored_length = cut.number
 
     def forget_poll(self) -> None:
         """Note that the latest poll is outdated."""
@@ -117,14 +121,15 @@ class Recorder:
                 # A suspension would repeat the running steps. None starts, as the event may cancel it.
                 if not self._has_active_steps():
                     raise
+                self._collect(POLL_INTERVAL_MS)
+                continue
+            if pending.idle_steps:
+                self._launch_due_steps(blocker)
+            self._journal.flush()
+            if pending.waits or pending.idle_steps or not self._running_steps:
+                self._wait(blocker)
             else:
-                if pending.idle_steps:
-                    self._launch_due_steps(blocker)
-                self._journal.flush()
-                if pending.waits or pending.idle_steps or not self._running_steps:
-                    self._wait(blocker)
-                    continue
-            self._collect(POLL_INTERVAL_MS)
+                self._collect(_STEPS_WAIT_MS if is_busy else POLL_INTERVAL_MS)
 
     def _note_parked_steps(self) -> None:
         parked = {step for step in self._running_steps if step.is_parked and not step.is_cancelled}
@@ -134,8 +139,9 @@ class Recorder:
         self._parked_steps = parked
 
     def _record_change(self, blocker: Operation | None) -> Entry | None:
-        while changed := take_first(self._pending.changed, blocker):
-            operation = changed[0]
+        changed = self._pending.changed
+        while changed and (operation := blocker or next(iter(changed))) in changed:
+            del changed[operation]
             if operation.start is None and not isinstance(operation, Request):
                 return self._record_start(operation)
             if (kept := self._remainder.kept_outcome(operation)) is not None:
@@ -145,7 +151,9 @@ class Recorder:
                 return self._execute(operation)
             if isinstance(operation, Wait) and not operation.is_cancelled:
                 # The cluster had stopped watching it when the job was retried.
-                self._record(Entry("retry", deadline_ms=operation.due_ms), operation)
+                reopening = Entry("retry")
+                reopening.deadline_ms = operation.due_ms
+                self._record(reopening, operation)
             elif operation.kind == "relay" or operation in self._finished_steps:
                 continue
             elif isinstance(operation, StepCall) and operation in self._running_steps:
@@ -168,7 +176,7 @@ class Recorder:
         if operation.inputs is not None:
             if digests := operation.inputs.digests():
                 start.digests = digests
-            if self._history.entries and (key := self._remainder.take_key(operation)) != operation.key:
+            if self._stored_length and (key := self._remainder.take_key(operation)) != operation.key:
                 self._pending.adopt(operation, key)
         return self._record(start, operation)
 
@@ -186,10 +194,10 @@ class Recorder:
                 self._collect(POLL_INTERVAL_MS)
 
     def _record_finished_step(self, blocker: Operation | None) -> Entry | None:
-        while finished := take_first(self._finished_steps, blocker):
-            step, outcome = finished
-            retry = None if outcome.retry is None else self._plan_retry(step, outcome, outcome.retry)
-            if retry is None:
+        finished = self._finished_steps
+        while finished and (step := blocker or next(iter(finished))) in finished:
+            outcome = finished.pop(step)
+            if outcome.retry is None or (retry := self._plan_retry(step, outcome, outcome.retry)) is None:
                 end = self._record_end(step, outcome)
                 if outcome.status == "unstorable" and not step.is_cancelled:
                     self._keep_successes()
@@ -226,7 +234,8 @@ class Recorder:
         elif delay_ms is None:
             doublings = min(40, previous.tries if retry.is_polling else previous.failures)
             delay_ms = min(step.retry_delay_ms << doublings, max(step.retry_delay_ms, _BACKOFF_MS_MAX))
-        entry = Entry("retry", outcome=outcome, deadline_ms=min(NEVER, self._journal.now_ms() + delay_ms))
+        entry = Entry("retry", outcome=outcome)
+        entry.deadline_ms = min(NEVER, self._journal.now_ms() + delay_ms)
         entry.tries = previous.tries + 1
         if failures := previous.failures + (0 if retry.is_polling else 1):
             entry.failures = failures
@@ -240,7 +249,7 @@ class Recorder:
     def _is_busy(self, blocker: Operation | None) -> bool:
         """Whether a stop has to wait for a step."""
         for step in select(self._pending.idle_steps, blocker):
-            if not self._can_interrupt(step, self._journal.now_ms()):
+            if step.retry is None or not self._can_interrupt(step, self._journal.now_ms()):
                 return True
         return self._has_active_steps()
 
@@ -389,36 +398,47 @@ class Recorder:
     def _record(
         self, entry: Entry, operation: Operation | None = None, changes: Changes | None = None
     ) -> Entry:
-        entry.time_ms = self._history.began_ms if self._is_first else self._journal.now_ms()
-        if self._resumed_ms:
-            entry.resumed_ms = self._resumed_ms
-        if entry.phase != "retry":
-            entry.number = self._length + 1
-            if self._guess.answers and (branches := self._guess.unrecorded()):
-                entry.new_branches = branches
+        entry.time_ms = self._journal.now_ms()
+        if self._length == self._stored_length:
+            self._mark_first(entry)
         if operation is not None:
             entry.key = operation.key
             entry.kind = operation.kind
             entry.name = operation.name
             entry.start = operation.number
-            if operation.is_cancelled:
-                entry.is_cancelled = True
-            if operation.jobs and not operation.number:
-                entry.jobs = operation.jobs
-            key_reads = operation.key_reads and operation.key_reads.stored()
-            if key_reads and entry.outcome is not None and entry.outcome.status != "ok":
-                entry.key_reads = key_reads
+            if operation.is_cancelled or operation.jobs or operation.key_reads:
+                _add_details(entry, operation)
+        if entry.phase == "retry":
+            self._journal.stage(entry, operation)
+            return entry
+        entry.number = self._length + 1
+        if self._guess.answers and (branches := self._guess.unrecorded()):
+            entry.new_branches = branches
         if changes is None or operation is None:
             self._journal.stage(entry, operation)
         else:
             entry = self._journal.commit(entry, operation, changes)
-        if entry.number:
-            self._length = entry.number
-            self._is_first = False
-            self._resumed_ms = 0
-            if entry.new_branches:
-                self._guess.recorded.update(entry.new_branches)
+        self._length = entry.number
+        if entry.new_branches:
+            self._guess.recorded.update(entry.new_branches)
         return entry
+
+    def _mark_first(self, entry: Entry) -> None:
+        """Give an attempt's first entry the time that the function's clock has shown so far."""
+        if self._is_first:
+            entry.time_ms = self._history.began_ms
+        elif self._resumed_ms:
+            entry.resumed_ms = self._resumed_ms
+
+
+def _add_details(entry: Entry, operation: Operation) -> None:
+    if operation.is_cancelled:
+        entry.is_cancelled = True
+    if operation.jobs and not operation.number:
+        entry.jobs = operation.jobs
+    key_reads = operation.key_reads and operation.key_reads.stored()
+    if key_reads and entry.outcome is not None and entry.outcome.status != "ok":
+        entry.key_reads = key_reads
 
 
 def _ends_soon(awaited: Wait | StepCall, now_ms: int) -> bool:

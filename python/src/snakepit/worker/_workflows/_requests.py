@@ -41,10 +41,9 @@ from snakepit.worker._workflows._model import (
     Recorded,
     Request,
     StepCall,
-    StepCode,
     Verdict,
 )
-from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX, Plan, canonical
+from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX, canonical
 from snakepit.worker._workflows._previews import preview
 
 # The names of operations, by method. Reads are recorded, and the others are steps.
@@ -94,7 +93,7 @@ class Requests:
         """Whether an id names the job's session."""
         return session_id in (self._invocation.call.session_id, self._storage_session)
 
-    def plan(self, method: Method[Any, Any], request: Any, *, is_async: bool) -> Plan:
+    def plan(self, method: Method[Any, Any], request: Any, *, is_async: bool) -> Operation:
         """The operation that stands for a request. Blocks the job if there is none."""
         _writes.refuse_principal(method, self._invocation.call.principal)
         is_own = self.is_own(getattr(request, "session_id", self._storage_session))
@@ -176,15 +175,16 @@ class Requests:
         operation = Request("session", name, canonical(arguments), run=lambda: outside_body(action))
         return operation
 
-    def _read(self, method: Method[Any, Any], request: Any) -> Plan:
+    def _read(self, method: Method[Any, Any], request: Any) -> Request:
         def run() -> Outcome:
             return Outcome("ok", _record_response(self._journal.read(method, request)))
 
         operation = self.session_operation(READS[method.name], self._subject(request), run)
         operation.jobs = self._named_jobs(request)
-        return Plan(operation, lambda recorded: method.response.FromString(recorded.data))
+        operation.read = lambda recorded: method.response.FromString(recorded.data)
+        return operation
 
-    def _write(self, method: Method[Any, Any], request: Any) -> Plan:
+    def _write(self, method: Method[Any, Any], request: Any) -> Request:
         write = _writes.as_commit(request)
         if write is None:
             self._engine.block(_writes.UNSUPPORTED, "leave that option out")
@@ -197,9 +197,8 @@ class Requests:
 
         operation = self.session_operation(*_describe_commit(write.commit), run)
         operation.is_submit = not write.commit.changes and not any(it.replace for it in write.commit.submits)
-        return Plan(
-            operation, lambda recorded: _writes.response(method, self._storage_session, recorded.changed)
-        )
+        operation.read = lambda recorded: _writes.response(method, self._storage_session, recorded.changed)
+        return operation
 
     def _with_preconditions(self, write: _writes.Write) -> sessions.CommitRequest:
         commit = sessions.CommitRequest()
@@ -224,7 +223,7 @@ class Requests:
         named: dict[str, Any],
         *,
         is_async: bool,
-    ) -> Plan:
+    ) -> Request:
         """`Session.transact`: the function's result and its changes share one entry."""
         if not self.is_own(scope.session_id):
             self._engine.block("the workflow has a transaction in another session", "submit a job to it")
@@ -263,7 +262,8 @@ class Requests:
         operation.passed = (positional, named)
         # The first parameter is the transaction.
         operation.preview = lambda: preview({name: dict([*arguments.shown().items()][1:])}).text
-        return Plan(operation, lambda recorded: values.results.read(recorded.result or sessions.StepResult()))
+        operation.read = lambda recorded: values.results.read(recorded.result or sessions.StepResult())
+        return operation
 
     # --- requests that are steps ---
 
@@ -278,7 +278,7 @@ class Requests:
         is_async: bool,
         around: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext,
         record: Callable[[Any], Recorded] | None = None,
-    ) -> Plan:
+    ) -> StepCall:
         invocation = self._invocation
         # A tool may have run although its call has failed, so the workflow has to decide what to do.
         guard = contextlib.nullcontext if method.runs_tool else self._unless_transient
@@ -293,11 +293,20 @@ class Requests:
             with guard(), around():
                 return await transport.unary(method, request, timeout_s=timeout_s)
 
-        code = StepCode(send_async if is_async else send, record or _record_response, is_async)
-        operation = StepCall(kind, name, canonical(arguments), jobs=self._named_jobs(request), code=code)
-        return Plan(operation, lambda recorded: method.response.FromString(recorded.data))
+        return StepCall(
+            kind,
+            name,
+            canonical(arguments),
+            jobs=self._named_jobs(request),
+            read=lambda recorded: method.response.FromString(recorded.data),
+            code=send_async if is_async else send,
+            record=record or _record_response,
+            is_async=is_async,
+        )
 
-    def _relay(self, method: Method[Any, Any], request: sessions.CommitRequest, *, is_async: bool) -> Plan:
+    def _relay(
+        self, method: Method[Any, Any], request: sessions.CommitRequest, *, is_async: bool
+    ) -> StepCall:
         """A submit to another session. The job's name makes a repeat harmless, while that job is retained."""
         if any(submit.replace for submit in request.submits):
             self._engine.block("the workflow replaces a job in another session", "submit a job that does so")
@@ -327,16 +336,17 @@ class Requests:
 
         name, arguments = _describe_commit(request)
         arguments |= self._subject(request)
-        plan = self._step("relay", name, arguments, method, request, is_async=is_async, around=deduplicated)
-        operation = plan.operation
+        operation = self._step(
+            "relay", name, arguments, method, request, is_async=is_async, around=deduplicated
+        )
         operation.is_submit = True
         operation.options = [
             {field.name: value for field, value in submit.ListFields() if field.name in _TIMING_OPTIONS}
             for submit in request.submits
         ]
-        return plan
+        return operation
 
-    def remote_result(self, job: jobs.Address, timeout_ms: int, *, is_async: bool) -> Plan:
+    def remote_result(self, job: jobs.Address, timeout_ms: int, *, is_async: bool) -> StepCall:
         """Poll a job in another session until it has ended, with pauses that grow with its age."""
 
         def record(found: sessions.Job) -> Recorded:
@@ -360,7 +370,7 @@ class Requests:
 
         method = _archived.failing_fast(replace(_methods.GET_JOB, metadata=(_ALL_SESSIONS,)))
         request = sessions.GetJobRequest(session_id=job.scope.session_id, name=job.name)
-        plan = self._step(
+        operation = self._step(
             "step",
             "result",
             {"job": job.id},
@@ -370,9 +380,8 @@ class Requests:
             around=polling_archive,
             record=record,
         )
-        operation = plan.operation
         operation.options = [timeout_ms]
-        return plan
+        return operation
 
     def _age_ms(self, operation: Operation) -> int:
         return 0 if operation.start is None else self._journal.now_ms() - operation.start.time_ms

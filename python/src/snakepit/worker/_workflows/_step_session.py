@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 from collections.abc import Container, Iterable, Mapping
 from fnmatch import fnmatchcase
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from snakepit._client._draft import Draft
 from snakepit._client._ops import batches, commits, lists, variables
@@ -31,31 +30,29 @@ _PART_ID_CHARS: Final = 16
 _ABOUT_A_JOB: Final = (sessions.GetJobRequest, sessions.StopJobRequest)
 
 
+class Environment(NamedTuple):
+    """What the steps of an attempt share. `answers` has those of `changed`."""
+
+    invocation: Invocation
+    journal: ClusterJournal
+    answers: Mapping[str, bool]
+    sender: DraftSender
+
+
 class StepSession:
     """One try of a step. Requests that aren't about variables or submits take effect at once."""
 
     nested_calls: NestedCalls | None = None
     # Whether it has timed out, while its thread goes on.
     is_abandoned = False
-    _parts: Parts | None = None
+    parts: Parts | None = None
     _is_interrupted = False
     _is_closed = False
 
-    def __init__(
-        self,
-        invocation: Invocation,
-        journal: ClusterJournal,
-        step: StepCall,
-        answers: Mapping[str, bool],
-        sender: DraftSender,
-    ) -> None:
+    def __init__(self, environment: Environment, step: StepCall) -> None:
         self.step = step
-        self._sender = sender
-        self._answers = answers
-        self._journal = journal
-        self._invocation = invocation
-        self.was_leaving = invocation.is_leaving
-        self.stop_request = None if step.is_cleanup else invocation.stop_request
+        self._invocation, self._journal, self._answers, self._sender = environment
+        self.stop_request = None if step.is_cleanup else self._invocation.stop_request
         # The changes of each variable. Reads aren't validated, so these are merged on an empty session.
         self._drafts: dict[str, Draft] = {}
         self._deleted: set[str] = set()
@@ -125,9 +122,9 @@ class StepSession:
         encoded = encode(value, self._name)
         with self._sender.lock:
             # This precedes the check, so that `with_parts` can't miss a part that another thread begins.
-            self._parts = self._parts or Parts(self._sender, self._name, self._part_id)
+            self.parts = self.parts or Parts(self._sender, self._name, self._part_id)
             self._check_open()
-            self._parts.add(name, encoded, is_data=not isinstance(value, str))
+            self.parts.add(name, encoded, is_data=not isinstance(value, str))
 
     def _part_id(self, name: str) -> str:
         return self._journal.derive(f"{self._key}>{name}")[:_PART_ID_CHARS]
@@ -139,8 +136,8 @@ class StepSession:
     def discard_parts(self) -> None:
         """Drop what this try has emitted so far, even if the step returns."""
         with self._sender.lock:
-            if self._parts is not None and not self._is_closed:
-                self._parts.discard()
+            if self.parts is not None and not self._is_closed:
+                self.parts.discard()
 
     def close(self) -> None:
         """End the try. It can no longer write or emit."""
@@ -148,11 +145,13 @@ class StepSession:
 
     def changes(self) -> Changes | None:
         """The writes and submits of a closed try, without its parts."""
+        if not self._drafts and not self._submits:
+            return None
         return self._as_changes(self._drafts, self._deleted, self._submits)
 
     def with_parts(self, outcome: Outcome) -> Outcome:
         """The outcome of a closed try, whose changes also save its parts. A failure discards them."""
-        if (parts := self._parts) is None:
+        if (parts := self.parts) is None:
             return outcome
         is_interrupted = self._is_interrupted or outcome.status == "cancelled"
         items = parts.items(is_interrupted=is_interrupted)
@@ -166,9 +165,9 @@ class StepSession:
             parts.discard()
             return outcome if is_interrupted else _outcomes.failure(error)
         without_parts = outcome if is_interrupted else None
-        return dataclasses.replace(outcome, changes=changes, drafts=parts, without_parts=without_parts)
+        return outcome._replace(changes=changes, drafts=parts, without_parts=without_parts)
 
-    def _changes_with(self, items: Mapping[str, object], *, keeps_writes: bool) -> Changes | None:
+    def _changes_with(self, items: Mapping[str, object], *, keeps_writes: bool) -> Changes:
         drafts = dict(self._drafts) if keeps_writes else {}
         for name, item in items.items():
             draft = Draft(self._scope)
@@ -182,9 +181,7 @@ class StepSession:
 
     def _as_changes(
         self, drafts: Mapping[str, Draft], deleted: Container[str], submits: list[sessions.Submit]
-    ) -> Changes | None:
-        if not drafts and not submits:
-            return None
+    ) -> Changes:
         request = sessions.CommitRequest(session_id=self._scope.session_id, submits=submits)
         for name, draft in drafts.items():
             if name in deleted:

@@ -15,7 +15,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final, Literal, cast
 
-from snakepit._running import StopRequest
+from snakepit._running import StopRequest, current
+from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._workflows._model import StepCall
 
 # The option of a start entry that was recorded after the request to stop.
@@ -48,7 +49,7 @@ class StopScope:
             raise asyncio.CancelledError
         if self.state != "open":
             return
-        function = step.code.function
+        function = step.code
         step.stop_ends_pause = interrupts or None
         # A start from before the request may have had effects in an earlier attempt, so that step finishes.
         step.options = [_AFTER_STOP] if self._request.is_set else []
@@ -68,7 +69,7 @@ class StopScope:
                     raise
             return await _park(step)
 
-        step.code.function = run
+        step.code = run
 
     @contextlib.contextmanager
     def _on_stop(self, callback: Callable[[], None]) -> Iterator[None]:
@@ -102,11 +103,13 @@ def is_overtaking(step: StepCall, scopes: Iterable[StopScope], busy_steps: Itera
 
 
 def _is_inside(step: StepCall) -> bool:
-    scope = step.code.context.get(current_scope)
+    scope = step.context.get(current_scope)
     return scope is not None and scope.state == "open"
 
 
 async def _park(step: StepCall) -> None:
     """Wait for the cancellation."""
     step.is_parked = True
+    if (wake := cast("Invocation", current.get()).wake) is not None:
+        wake()
     await asyncio.get_running_loop().create_future()

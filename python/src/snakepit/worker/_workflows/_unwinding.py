@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections import Counter
+from collections import defaultdict
 from types import FrameType
 from typing import Final, NoReturn
 
@@ -19,7 +19,7 @@ class Unwinder:
     """Raises `Closed` for the operations of one attempt."""
 
     def __init__(self) -> None:
-        self._tries: Counter[object] = Counter()
+        self._tries: defaultdict[object, int] = defaultdict(int)
 
     def unwind(self) -> NoReturn:
         """Raise `Closed`. If the task keeps coming back, also raise it inside the handler that catches it."""

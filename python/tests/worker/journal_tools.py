@@ -11,6 +11,10 @@ from typing import Any
 
 import snakepit
 from snakepit import Session, step, workflow
+from snakepit.worker._workflows import _recorder
+
+# Every wait for steps must be ended by an event.
+_recorder._STEPS_WAIT_MS = 86_400_000
 
 RUNS: list[object] = []
 
@@ -105,6 +109,17 @@ async def cancel_around_the_end(count: int) -> None:
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await task
+
+
+@step
+async def hang(folder: str) -> None:
+    mark(folder, "hangs")
+    await asyncio.Event().wait()
+
+
+@workflow
+async def hanging(folder: str) -> None:
+    await hang(folder)
 
 
 @step

@@ -96,6 +96,18 @@ def test_a_run_has_one_type_no_payload_and_no_large_item(monkeypatch: pytest.Mon
     assert connection.sent == [items[0], (*items[2], b"2"), *items[3:6], (*items[7], b"7"), large]
 
 
+def test_the_timer_slows_down_while_many_jobs_send() -> None:
+    loop = mock.Mock()
+    outbox, intervals_s = Outbox(loop, lambda _: None), []
+    for jobs in (40, 100, 5000, 1, 1):
+        for _ in range(jobs):
+            outbox.flush_drafts_later(lambda: None)
+        _, interval_s, flush = loop.call_soon_threadsafe.call_args.args
+        intervals_s.append(interval_s)
+        flush()
+    assert intervals_s == [0.04, 0.04, 0.1, 0.25, 0.04]
+
+
 @pytest.mark.parametrize("sends_runs", [True, False])
 def test_jobs_share_a_timer_and_a_message(monkeypatch: pytest.MonkeyPatch, sends_runs: bool) -> None:
     monkeypatch.setattr(_outbox, "DRAFT_INTERVAL_S", float("inf"))

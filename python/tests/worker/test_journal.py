@@ -100,6 +100,13 @@ def test_a_cancelled_attempt_starts_no_step(
     assert (worker.error(call).type, os.listdir(tmp_path)) == ("Cancelled", [])
 
 
+def test_a_cancel_wakes_an_attempt_that_waits_for_its_step(worker: Link, tmp_path: Path) -> None:
+    call = attempt(worker, "hanging", folder=str(tmp_path))
+    wait_until(lambda: os.listdir(tmp_path))
+    worker.cancel(call)
+    assert worker.error(call).type == "Cancelled"
+
+
 def test_an_append_is_resent_unchanged_after_a_transient_error(journal: FakeJournal, worker: Link) -> None:
     journal.on_append = lambda _: len(journal.appends) != 2
     call = attempt(worker, "two_steps")

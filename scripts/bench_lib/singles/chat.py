@@ -73,6 +73,7 @@ COSTS = "Load | System | CPU of client (ms) | Servers | Workers | Total | Entrie
 ADDED = "System | CPU for a turn (ms) | Added to the plain agent | Share of what DBOS adds"
 MERGING = (
     "Snakepit sends a turn's first token at once, and merges those that follow within 40 ms into one message."
+    " With over 40 turns in a worker, that becomes 1 ms for each, up to 250 ms."
     " The service on Postgres and LangGraph send each token by itself. DBOS merges {dbos_tokens} tokens into"
     " one write, and Restate sends only the whole answer."
 )

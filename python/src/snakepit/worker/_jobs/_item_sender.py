@@ -30,7 +30,7 @@ class ItemSender:
         self.is_congested = False
 
     def add(self, item: Item) -> None:
-        """Send an item within `DRAFT_INTERVAL_S`."""
+        """Send an item now, or with the outbox's next updates."""
         size = _size(item)
         with self._lock:
             self._unsent_bytes += size + OVERHEAD_BYTES

@@ -20,8 +20,12 @@ from snakepit.worker._wire._item_queue import Item, ItemQueue, fill_progress, sp
 
 BATCH_MAX: Final = 64
 BATCH_BYTES_MAX: Final = 1024 * 1024
-# The longest time that the tokens of a job or a step wait for its next ones.
+# How long the tokens of a job or a step wait for its next ones.
 DRAFT_INTERVAL_S: Final = 0.04
+# Each update costs the worker, two nodes and its reader about 0.1 ms. A saturated worker produces tokens
+# slowly, so with a fixed interval, each would be an update of its own, and add to the load.
+_UPDATES_PER_S: Final = 1000
+_DRAFT_INTERVAL_S_MAX: Final = 0.25
 
 
 class Outbox:
@@ -60,6 +64,7 @@ class Outbox:
         self.sends_runs = False
         self._draft_flushes: deque[Callable[[], None]] = deque()
         self._are_drafts_planned = False
+        self._draft_interval_s = DRAFT_INTERVAL_S
         self._item_sent_at = -math.inf
 
     def post(self, item: Result | Chunk) -> None:
@@ -101,7 +106,7 @@ class Outbox:
         return self._items.is_full_for(sequence)
 
     def flush_drafts_later(self, flush: Callable[[], None]) -> None:
-        """Call a function on the loop within `DRAFT_INTERVAL_S`. Can be called from any thread.
+        """Call a function on the loop when the next updates are due. Can be called from any thread.
 
         All jobs share the timer, so that their items and drafts share a message, and their watches a read
         barrier. It is on the connection's loop, so a tool that blocks its own loop holds nothing back.
@@ -111,10 +116,12 @@ class Outbox:
             self._are_drafts_planned = True
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(
-                    self._loop.call_later, DRAFT_INTERVAL_S, self._flush_drafts, context=self._context
+                    self._loop.call_later, self._draft_interval_s, self._flush_drafts, context=self._context
                 )
 
     def _flush_drafts(self) -> None:
+        share_s = len(self._draft_flushes) / _UPDATES_PER_S
+        self._draft_interval_s = max(DRAFT_INTERVAL_S, min(share_s, _DRAFT_INTERVAL_S_MAX))
         self._are_drafts_planned = False
         # The loop is awake, so `send_item` need not wake it.
         self._woken = True

@@ -194,7 +194,7 @@ def test_cyclic_values_are_rejected(journal: FakeJournal, worker: Link) -> None:
     assert journal.entries()[-1].outcome == "unstorable"
 
 
-@pytest.mark.parametrize(("tool", "bytecodes_max"), [("sync_steps", 4300), ("async_steps", 4700)])
+@pytest.mark.parametrize(("tool", "bytecodes_max"), [("sync_steps", 3400), ("async_steps", 3900)])
 def test_a_step_runs_few_bytecodes(journal: FakeJournal, tool: str, bytecodes_max: int) -> None:
     """The limits are for Python 3.11, which needs the most."""
     worker = journal.start("tests.worker.counting_tools", SNAKEPIT_WORKER_SLOTS="4")

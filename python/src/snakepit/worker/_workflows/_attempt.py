@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterator
-from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from snakepit._proto.session_v1_pb2 import Submit
@@ -97,7 +96,7 @@ class Attempt:
                     run = self._run_function(journal, is_dry_run=False)
                 verdict = run.verdict
                 if verdict.state in ("raised", "blocked") and isinstance(verdict.value, BaseException):
-                    verdict = replace(verdict, value=journal.sources.without_values(verdict.value))
+                    verdict = verdict._replace(value=journal.sources.without_values(verdict.value))
                 is_complete = verdict.state not in ("blocked", "interrupted")
                 if report_unsafe is not None and is_complete and (problem := self._compare_replay(run)):
                     report_unsafe(problem)

@@ -109,9 +109,9 @@ class ClusterJournal:
         if first is not None and first.phase == "restart" and first.outcome is not None:
             self.round, self.history.cursors = first.options
             self.arguments = pb.Submit.FromString((first.outcome.value or _NO_VALUE).data)
-        self._begin_batch(len(self.history.entries))
+        self._begin_batch(length := len(self.history.entries))
         # A restart resets the length, which then no longer identifies an append.
-        self._needs_id = self.round > 0 and self._length == 1
+        self._needs_id = self.round > 0 and length == 1
 
     def _load(self) -> pb.LoadJournalResponse:
         count = 0
@@ -166,6 +166,14 @@ class ClusterJournal:
 
     # --- entries ---
 
+    def _begin_batch(self, length: int) -> None:
+        """Collect the entries that follow this many."""
+        self._staged: list[bytes] = []
+        self._length = self._staged_length = length
+        self._room_bytes = self._batch_bytes_max
+        # The starts and ends of steps need none, because the journal's length identifies their append.
+        self._needs_id = False
+
     def stage(self, entry: Entry, operation: Operation | None) -> None:
         """Add an entry to the next commit."""
         with self._lock:
@@ -183,14 +191,6 @@ class ClusterJournal:
             # A last-moment answer rejects this entry, which must not look like a conflict of later changes.
             self.flush()
             self.wait()
-
-    def _begin_batch(self, length: int) -> None:
-        """Collect the entries that follow this many."""
-        self._staged: list[bytes] = []
-        self._length = self._staged_length = length
-        self._room_bytes = self._batch_bytes_max
-        # The starts and ends of steps need none, because the journal's length identifies their append.
-        self._needs_id = False
 
     def flush(self) -> None:
         """Send the staged entries."""
@@ -403,7 +403,11 @@ def record_job(job: pb.Job) -> Recorded:
 
 
 def _as_map(text: bytes) -> pb.StepResult:
-    return pb.StepResult(value={"type_url": _MAP_URL, "value": text})
+    shown = pb.StepResult()
+    value = shown.value
+    value.type_url = _MAP_URL
+    value.value = text
+    return shown
 
 
 def _shown_arguments(operation: Operation, sources: Sources) -> pb.StepResult:

@@ -64,8 +64,7 @@ class NeedsArchive(Abort):
     """A read needs archived events that the node can't read now. It had no effect, so it may be repeated."""
 
 
-@dataclass(frozen=True, slots=True)
-class Verdict:
+class Verdict(NamedTuple):
     """How an attempt ends. `value` is the result, or the exception behind it. `reason` quotes no values."""
 
     state: Literal["returned", "raised", "cancelled", "waiting", "blocked", "interrupted"]

@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import gc
 import threading
+import weakref
 
 import pytest
 
@@ -322,3 +324,34 @@ def test_a_step_extends_a_list_and_reads_its_end_without_reading_the_rest(start,
     assert start(run).result() == [[1001, 900, 901, 1], ["d"], [filler, *"abcd"], ["a"]]
     assert sum(done) < 10_000
     assert start.session["long"] == [filler] * 897 + [*"abcd"]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_an_attempt_is_freed_without_the_garbage_collector(start, is_async):
+    references = []
+
+    def note():
+        references.append(weakref.ref(_running.workflow_body.get() or _running.workflow_step.get()))
+
+    @step
+    async def on_loop():
+        note()
+
+    def run(session: Session):
+        note()
+        step(note)()
+        session.wait_for("go", timeout_s=DAY)
+
+    async def run_async():
+        note()
+        await on_loop()
+
+    gc.disable()
+    try:
+        job = start(run_async if is_async else run)
+        start.session["go"] = 1
+        job.result()
+        wait_until(lambda: not any(reference() for reference in references))
+    finally:
+        gc.enable()
+    assert len(references) > 2

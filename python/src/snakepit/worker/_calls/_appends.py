@@ -66,6 +66,8 @@ class Append:
         self._answered.release()
         if self.on_answer is not None:
             self.on_answer()
+        if error is not None and (wake := self.invocation.wake) is not None:
+            wake()
 
     def wait(self) -> bytes:
         """Return the encoded response, or raise the error. Waiting ends soon after the attempt."""

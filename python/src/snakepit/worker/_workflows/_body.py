@@ -156,6 +156,7 @@ class Body:
         step = SYNC_STEPS[call.func]
         self._warn_of_timeout(step)
 
+        # The call must get its context and its copy of the arguments inside its own task.
         async def run() -> Any:
             return await self.call_step_async(step, call.args, call.keywords)
 
@@ -192,6 +193,8 @@ class Body:
         """Wait for a signal."""
         self._require_own(scope)
         name, by, timeout_ms, default, shared = wait
+        # A reference from the operation to `self` would be a cycle, and keep the journal in memory.
+        trail = self._trail
 
         def read(recorded: Recorded) -> Any:
             assert recorded.result is not None  # noqa: S101
@@ -199,12 +202,11 @@ class Body:
             # Nodes store a boolean that replaces a string as text, and "false" would be true.
             return value == "true" if isinstance(value, str) and value in ("true", "false") else value
 
-        def on_timeout() -> object:
-            recorded = operation.outcome and operation.outcome.value
-            if recorded and recorded.data:
+        def on_timeout(recorded: Recorded) -> object:
+            if recorded.data:
                 if default is NO_DEFAULT:
                     raise TimeoutError(f"nobody set the variable {name} in time, and the job {SKIPPED}")
-                self._trail.add_loss(warning := default_warning(name), warning)
+                trail.add_loss(warning := default_warning(name), warning)
             return _or_raise(default, f"nobody set the variable {name}")
 
         condition = Condition(WaitCondition(variable=name, by=[by]), skips_consumed=not shared)
@@ -224,14 +226,14 @@ class Body:
         return _waiting(
             Wait("ask", "ask", arguments, condition=condition, timeout_ms=timeout_ms),
             lambda recorded: Answer(recorded.decode(), recorded.data.decode()),
-            lambda: Answer(_or_raise(default, "nobody answered the question"), ""),
+            lambda _: Answer(_or_raise(default, "nobody answered the question"), ""),
         )
 
     def wait_for_jobs(self, scope: Scope, names: list[str], timeout_ms: int) -> Call[bool]:
         """Wait for the end of several jobs. False after the timeout."""
         self._require_own(scope)
         operation = self._join("wait_for", names, timeout_ms)
-        return _waiting(operation, lambda _: True, lambda: False)
+        return _waiting(operation, lambda _: True, lambda _: False)
 
     def result(self, job: jobs.Address, timeout_ms: int | None) -> Call[pb.Job]:
         """Wait for the end of a job."""
@@ -239,7 +241,7 @@ class Body:
         if not self._requests.is_own(job.scope.session_id):
             return _call(functools.partial(self._requests.remote_result, job, timeout_ms))
 
-        def on_timeout() -> NoReturn:
+        def on_timeout(_: Recorded) -> NoReturn:
             error = StillRunning(f"the job {job.id} has not finished in time")
             error.job_id = job.id
             raise error
@@ -338,7 +340,7 @@ class Body:
         if outcome.status == "cancelled":
             raise asyncio.CancelledError
         if outcome.status == "timeout":
-            return cast("Wait", operation).on_timeout()
+            return cast("Wait", operation).on_timeout(recorded)
         if recorded.children:
             self._children.update(recorded.children)
         if recorded.is_erased:
@@ -397,7 +399,7 @@ def _call(plan: Callable[..., Operation]) -> Call[Any]:
     return Call(_PERFORM, plan, lambda result: result)
 
 
-def _waiting(wait: Wait, read: Callable[[Recorded], Any], on_timeout: Callable[[], Any]) -> Call[Any]:
+def _waiting(wait: Wait, read: Callable[[Recorded], Any], on_timeout: Callable[[Recorded], Any]) -> Call[Any]:
     wait.read, wait.on_timeout = read, on_timeout
     return _call(lambda **_: wait)
 

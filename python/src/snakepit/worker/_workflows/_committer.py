@@ -13,7 +13,7 @@ from typing import Final
 from snakepit import _threads
 
 _TICK_S: Final = 0.01
-_IDLE_TICKS_MAX: Final = 10
+_TICKS_PER_WAKE: Final = 10
 
 
 class Committer:
@@ -46,7 +46,7 @@ class Committer:
             with self._lock:
                 self._is_needed = False
                 self._wake_up.clear()
-            for _ in range(_IDLE_TICKS_MAX):
+            for _ in range(_TICKS_PER_WAKE):
                 time.sleep(_TICK_S)
                 for commit, tick in self.scheduled.copy().items():
                     if tick < self._tick:

@@ -267,7 +267,7 @@ class Wait(Operation):
     condition: Condition | None = None
     timeout_ms: int = NEVER
     # Returns what the caller gets after a timeout, or raises.
-    on_timeout: Callable[[], Any] = lambda: None
+    on_timeout: Callable[[Recorded], Any] = lambda _: None
     # Whether its deadline limits other work, as that of `asyncio.timeout` does.
     limits_work: bool = False
     # Whether a poll has reported that it skips a write.
@@ -415,7 +415,7 @@ class StepExecutor(Protocol):
     def collect(self, timeout_ms: int) -> Sequence[tuple[StepCall, Outcome | None]]:
         """The tries that have ended, after waiting up to this long for one. None if a try hasn't begun.
 
-        The wait also ends once a step is parked, or the attempt is cancelled.
+        The wait also ends once a step is parked, an append fails, or the attempt is cancelled.
         """
         ...
 

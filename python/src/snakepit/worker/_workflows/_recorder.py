@@ -43,7 +43,7 @@ from snakepit.worker._workflows._stop_scopes import StopScope, is_overtaking
 
 # How often waits are polled during an attempt. A suspended job is woken instead.
 POLL_INTERVAL_MS: Final = 200
-# While only steps run, nothing needs a poll. This limits how late a failed append or a block is noticed.
+# While only steps run, nothing needs a poll. This limits how late a block by another thread is noticed.
 _STEPS_WAIT_MS: Final = 2000
 _WAIT_MS_MIN: Final = 5
 # After a longer sleep or backoff, the cost of a replay hardly matters.

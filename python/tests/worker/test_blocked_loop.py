@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import time
 from pathlib import Path
 
 import pytest
 
 from tests.support.fake_node import FakeNode, Link
+from tests.support.waiting import wait_until
 from tests.worker.holding import ADAPTER, configure, holds, last_heartbeat, start_external, start_fleet
 
 ASYNC_TOOLS = {"hold_async", "block_loop", "block_loop_later", "pid_async", "in_parallel"}
@@ -68,6 +70,15 @@ def test_any_tool_may_need_the_loop(node: FakeNode, tmp_path: Path, adapter: str
     link, _ = node.start(f"{ADAPTER}.{adapter}", SNAKEPIT_WORKER_SLOTS="4")
     holds(tmp_path, 1)[0].start(link, "block_loop")
     assert reports(link, tools)
+
+
+@pytest.mark.parametrize("concurrency", ["thread", "asyncio"])
+def test_the_log_names_the_blocking_line(node: FakeNode, tmp_path: Path, concurrency: str) -> None:
+    log = tmp_path / "log"
+    with log.open("wb") as node.stderr:
+        link = start(node, tmp_path, concurrency)
+    holds(tmp_path, 1)[0].start(link, "block_loop")
+    wait_until(lambda: re.search(r"blocks the event loop at \S+/tests/\S+\.py:\d+, ", log.read_text()))
 
 
 def test_a_call_may_block_the_loop_of_its_only_slot(node: FakeNode, tmp_path: Path) -> None:

@@ -6,10 +6,13 @@ import gc
 import inspect
 import os
 import sys
+import threading
+from traceback import walk_stack
 from types import FrameType, TracebackType
 from typing import Any, Final
 
 from snakepit._client._traces import is_ours
+from snakepit._own_code import is_installed
 from snakepit.worker._calls._invocation import Invocation
 
 _RUNNER: Final = os.path.join(os.path.dirname(os.path.dirname(__file__)), "_runner.py")
@@ -30,6 +33,14 @@ def of_call(invocation: Invocation, generator: object = None) -> TracebackType |
         if not is_ours(frame.f_code.co_filename):
             trace = TracebackType(trace, frame, frame.f_lasti, frame.f_lineno or 0)
     return trace
+
+
+def line_of(thread: threading.Thread) -> str:
+    """The file and line of the program's own code that a thread is in, or else those of a library."""
+    frame = sys._current_frames().get(thread.ident or 0)
+    lines = [] if frame is None else [(it.f_code.co_filename, line) for it, line in walk_stack(frame)]
+    own = [it for it in lines if not is_ours(it[0]) and not is_installed(it[0])]
+    return next((f"{file}:{line}" for file, line in own or lines), "an unknown line")
 
 
 def _of_thread(thread: int) -> list[FrameType]:

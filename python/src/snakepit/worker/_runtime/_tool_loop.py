@@ -32,6 +32,8 @@ class ToolLoop:
         self._is_exclusive = is_exclusive
         self._lock = threading.RLock()
         self._own_loop: asyncio.AbstractEventLoop | None = None
+        # The thread that runs the loop, once that is in use.
+        self.thread = threading.main_thread()
         self._posted: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
         self._woken = False
         self._is_closing = False
@@ -103,7 +105,7 @@ class ToolLoop:
         with self._lock:
             if self._own_loop is None:
                 loop = new_event_loop(self._slots)
-                _threads.start("async", self._serve, loop)
+                self.thread = _threads.start("async", self._serve, loop)
                 self._own_loop = loop
             return self._own_loop
 

@@ -6,13 +6,17 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from contextvars import Context
-from typing import Final
+from typing import Any, Final
 
+from snakepit._running import warn_once
+from snakepit.worker._calls import _stacks
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._scheduling._placement import Placement
 
 # The loop counts as blocked if a probe takes this long, so the node knows within twice this time.
 _INTERVAL_S: Final = 0.25
+# A task that blocks it for this much longer is named in the log.
+_WARNING_S: Final = 1.0
 
 
 class LoopWatch:
@@ -44,6 +48,16 @@ class LoopWatch:
         elif not self.is_blocked:
             self.is_blocked = True
             self._on_change()
+            self._loop.call_later(_WARNING_S, self._warn, asyncio.current_task(self._tools.loop))
+
+    def _warn(self, task: asyncio.Task[Any] | None) -> None:
+        """An overloaded loop is slow too, but it goes from task to task."""
+        if self.is_blocked and task is not None and task is asyncio.current_task(self._tools.loop):
+            line = _stacks.line_of(self._tools.thread)
+            warn_once(
+                f"async code blocks the event loop at {line}, so all other async tools and steps wait, "
+                "and may time out; hint: use a sync function, or asyncio.to_thread"
+            )
 
     def _answer(self) -> None:
         """Runs on the tools' loop."""

@@ -261,7 +261,12 @@ class Recorder:
         waits = select(self._pending.waits, blocker)
         if is_busy and all(wait.condition is None and wait.due_ms > now_ms for wait in waits):
             return None
-        poll = self._fresh_poll(waits)
+        earlier_poll, poll = self._poll, self._fresh_poll(waits)
+        if poll is not earlier_poll and self._running_steps:
+            # A step that has finished by now must not lose against its timeout.
+            self._collect(0)
+            if end := self._record_finished_step(blocker):
+                return end
         endings = [(event, wait) for wait in waits if (event := _ending(wait, poll)) is not None]
         if poll.stop is not None:
             # Nothing overtakes a stop. But the steps that it waits for keep their timeouts.

@@ -41,7 +41,7 @@ async def say(session: AsyncSession, actions: list) -> None:
                     session.emit("chat", text)
             case ["hide the commit"]:
                 # Like a worker that freezes before it can report that the part is saved.
-                workflow_step.get()._parts.confirm = lambda *_: None
+                workflow_step.get().parts.confirm = lambda *_: None
             case ["keep last", count]:
                 await session.append("chat", "note", keep_last=count)
             case text:

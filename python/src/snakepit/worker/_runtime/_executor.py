@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import Context
 from typing import Any, Final, TypeVar
 
 from snakepit._tools import _django
@@ -46,7 +47,8 @@ class _Executor(ThreadPoolExecutor):
 def new_event_loop(slots: int) -> asyncio.AbstractEventLoop:
     """Create a loop on which every slot can block in a thread, with threads to spare for DNS lookups."""
     python_default = min(32, (os.cpu_count() or 1) + 4)
-    loop = asyncio.new_event_loop()
+    # The loop keeps the context in which it is created, and so would keep its first call in memory.
+    loop = Context().run(asyncio.new_event_loop)
     loop.set_default_executor(_Executor(python_default + slots - 1, thread_name_prefix="asyncio"))
     return loop
 

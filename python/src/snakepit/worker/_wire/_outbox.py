@@ -22,8 +22,8 @@ BATCH_MAX: Final = 64
 BATCH_BYTES_MAX: Final = 1024 * 1024
 # How long the tokens of a job or a step wait for its next ones.
 DRAFT_INTERVAL_S: Final = 0.04
-# Each update costs the worker, two nodes and its reader about 0.1 ms. A saturated worker produces tokens
-# slowly, so with a fixed interval, each would be an update of its own, and add to the load.
+# A saturated worker produces each stream's tokens slowly. With a fixed interval, every token would become an
+# update of its own, and add to the load on the worker, the nodes and the reader.
 _UPDATES_PER_S: Final = 1000
 _DRAFT_INTERVAL_S_MAX: Final = 0.25
 

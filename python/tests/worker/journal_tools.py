@@ -122,6 +122,11 @@ async def hanging(folder: str) -> None:
     await hang(folder)
 
 
+@workflow
+async def end_beside_a_hanging_step(folder: str) -> None:
+    await asyncio.gather(hang(folder), echo("ends"))
+
+
 @step
 async def survive() -> str:
     with contextlib.suppress(asyncio.CancelledError):

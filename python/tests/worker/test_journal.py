@@ -107,6 +107,17 @@ def test_a_cancel_wakes_an_attempt_that_waits_for_its_step(worker: Link, tmp_pat
     assert worker.error(call).type == "Cancelled"
 
 
+def test_a_failed_append_wakes_an_attempt_that_waits_for_another_step(
+    journal: FakeJournal, worker: Link, tmp_path: Path
+) -> None:
+    journal.on_append = lambda append: entries_of(append)[0].phase == "start"
+    call = attempt(worker, "end_beside_a_hanging_step", folder=str(tmp_path))
+    wait_until(lambda: journal.appends and entries_of(journal.appends[-1])[0].phase == "end")
+    assert worker.beats(2)
+    reject(worker, journal.appends[-1], StatusCode.ABORTED)
+    assert worker.error(call).suspension.state == "waiting"
+
+
 def test_an_append_is_resent_unchanged_after_a_transient_error(journal: FakeJournal, worker: Link) -> None:
     journal.on_append = lambda _: len(journal.appends) != 2
     call = attempt(worker, "two_steps")

@@ -14,8 +14,9 @@ from bench_lib.host.processes import Child
 
 SCRIPTS = Path(__file__).resolve().parents[2]
 READY_S = 90.0
-# Time for the response, in addition to the measured time.
-EXTRA_TIMEOUT_S = 60.0
+# Time for the response, in addition to the measured time. A load ends after three or more calls of its
+# slowest caller, and with 125 agents on a slow machine, one call takes 20 s.
+EXTRA_TIMEOUT_S = 180.0
 
 
 class Driver:

@@ -267,6 +267,8 @@ class Recorder:
             self._collect(0)
             if end := self._record_finished_step(blocker):
                 return end
+            # The step may have begun a pause instead, which a stop ends.
+            is_busy = self._is_busy(blocker)
         endings = [(event, wait) for wait in waits if (event := _ending(wait, poll)) is not None]
         if poll.stop is not None:
             # Nothing overtakes a stop. But the steps that it waits for keep their timeouts.

@@ -10,12 +10,16 @@ import argparse
 import os
 import signal
 import tempfile
+import threading
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from itertools import cycle
 from pathlib import Path
 from statistics import median
+
+from snakepit import Session
 
 from bench_lib.host.router import Router
 from bench_lib.singles import add_binary
@@ -36,11 +40,31 @@ def latencies_s(operation: Callable[[], object], count: int, pause_s: float) -> 
     return times_s
 
 
+@contextmanager
+def writing(sessions: list[Session]) -> Iterator[None]:
+    """Keep one write in flight to each session."""
+    is_over = threading.Event()
+
+    def write(session: Session) -> None:
+        while not is_over.is_set():
+            session.put("x", 1)
+
+    with ThreadPoolExecutor(len(sessions) or 1) as pool:
+        writers = pool.map(write, sessions)
+        try:
+            yield
+        finally:
+            is_over.set()
+        # Raises a writer's error.
+        list(writers)
+
+
 def main(parser: argparse.ArgumentParser) -> None:
     """Print the median and the range for each operation."""
     add_binary(parser)
     parser.add_argument("--rtt-ms", type=float, default=80.0, help="the round-trip time (80)")
     parser.add_argument("--rounds", type=int, default=11, help="repetitions of each operation (11)")
+    parser.add_argument("--writers", type=int, default=0, help="other callers that keep writing (0)")
     flags = parser.parse_args()
     if min(flags.rtt_ms, flags.rounds) <= 0:
         parser.error("counts and durations must be positive")
@@ -57,6 +81,8 @@ def main(parser: argparse.ArgumentParser) -> None:
         client = system.connect(stack, (1,))
         # Where a job runs may depend on its session.
         sessions = cycle([client.create_session(f"trips-{number}") for number in range(flags.rounds)])
+        others = [client.create_session(f"writer-{number}") for number in range(flags.writers)]
+        stack.enter_context(writing(others))
         term = system.term()
         operations: dict[str, Callable[[], object]] = {
             "Set": lambda: next(sessions).put("x", 1),

@@ -51,6 +51,10 @@ def test_the_verdict_is_the_same_for_every_client(client, answer, expected):
     assert classify(refusal(client, *answer))[:2] == expected
 
 
+def test_an_expired_reasoning_deadline_is_final():
+    assert classify(ai.exceptions.ReasoningDeadlineExceeded("Out of time")).action == "fail"
+
+
 def test_retry_after_may_be_a_date():
     verdict = classify(refusal("openai", 503, {"Retry-After": formatdate(time.time() + 600, usegmt=True)}))
     assert 500 < verdict.after_s <= 600

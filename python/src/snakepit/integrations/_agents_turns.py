@@ -18,7 +18,7 @@ from snakepit._tools._until_stopped import until_stopped
 from snakepit.errors import Invalid, SnakepitError
 from snakepit.integrations._approvals import pause
 from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
-from snakepit.integrations._openai_agents import watcher
+from snakepit.integrations._openai_agents import skills, watcher
 from snakepit.integrations._openai_agents.runner import describe, judging_errors
 from snakepit.integrations._openai_agents.runs import Run, Settings
 from snakepit.integrations._run_inputs import digest
@@ -26,6 +26,9 @@ from snakepit.integrations._unanswered import OMISSION, Abridger, Role, unanswer
 from snakepit.worker._jobs._steps import step
 
 _REJECTED: Final = "Tool execution was not approved."
+# The steps that note an open call that a later attempt runs again, and a message that doesn't end the turn.
+_KEPT: Final = "keep call"
+_PROGRESS: Final = "progress message"
 
 
 async def stream_turn(
@@ -61,7 +64,7 @@ async def stream_turn(
     question = {"role": "user", "content": content}
     if shown := turn.text():
         yield shown
-    if turn.items and turn.items[-1].get("role") == "assistant":
+    if await turn.is_finished():
         return
     settings = Settings(require_stream_end=require_stream_end, is_turn=True)
     run = Run(settings=settings, is_recorded=False, on_sub_agent=turn.keep_call)
@@ -106,16 +109,16 @@ async def _find_waiting_calls(session: Any, interrupt_id: str) -> list[int]:
     return await step(resume, name="resume", each_call=True)(interrupt_id)
 
 
-async def _is_kept(index: int, call_id: str, *, keep: bool = False) -> bool:
-    """Whether a later attempt runs this open call again. With `keep`, it will."""
+async def _is_noted(name: str, index: int, call_id: str = "", *, note: bool = False) -> bool:
+    """Whether the job has made this note about an item of its turn. With `note`, it makes the note now."""
 
-    async def kept(index: int, call_id: str) -> bool:  # noqa: ARG001
-        if not keep:
+    async def noted(index: int, call_id: str) -> bool:  # noqa: ARG001
+        if not note:
             raise LookupError
         return True
 
     with suppress(LookupError):
-        return await step(kept, name="keep call", each_call=False)(index, call_id)
+        return await step(noted, name=name, each_call=False)(index, call_id)
     return False
 
 
@@ -175,7 +178,7 @@ class _Turn:
         await self.add_items(self.round)
         for index, call in _open_calls(self.items).items():
             if call["call_id"] == call_id:
-                await _is_kept(index, call_id, keep=True)
+                await _is_noted(_KEPT, index, call_id, note=True)
 
     async def decide(self, index: int, *, is_approved: bool) -> str:
         """Answer the call at this position, unless an earlier attempt has. Returns its id if it may run."""
@@ -189,11 +192,19 @@ class _Turn:
         """The open calls that run a sub-agent or wait for approval. The others count as interrupted."""
         calls = _open_calls(self.items)
         kept = [
-            index for index, it in calls.items() if index in waiting or await _is_kept(index, it["call_id"])
+            index
+            for index, it in calls.items()
+            if index in waiting or await _is_noted(_KEPT, index, it["call_id"])
         ]
         await self.answer_calls((it for index, it in calls.items() if index not in kept), INTERRUPTED)
         self.round, self._round_start = [calls[index] for index in kept], min(kept, default=len(self.items))
         return self.round.copy()
+
+    async def is_finished(self) -> bool:
+        """Whether the saved items end with the answer, not with progress or with text after a call."""
+        if not self.items or self.items[-1].get("role") != "assistant" or _open_calls(self.items):
+            return False
+        return not await _is_noted(_PROGRESS, _count_messages(self.items))
 
     def text(self) -> str:
         """The saved text of the answer."""
@@ -220,6 +231,7 @@ class _Turn:
         self, run: Run, agent: Agent[Any], question: Any, options: Any
     ) -> AsyncGenerator[str]:
         self._is_resuming = bool(run.resumed_calls)
+        run.skill_reads = [it for it in self.items if it.get("name") == skills.READER and "arguments" in it]
         options = options | {"session": self, "hooks": self._hooks(options.get("hooks") or RunHooks(), run)}
         if not self._is_resuming and (limit := options.get("max_turns", DEFAULT_MAX_TURNS)) is not None:
             options["max_turns"] = max(0, limit - _count_rounds(self.items))
@@ -264,6 +276,8 @@ class _Turn:
             if not self._is_resuming:
                 items = response.to_input_items()
                 self.round, self._round_start = items if _open_calls(items) else [], len(self.items)
+                if getattr(response, "end_turn", None) is False and not self.round:
+                    await _is_noted(_PROGRESS, _count_messages(self.items + items), note=True)
                 await given.on_llm_end(context, agent, response)
 
         async def on_tool_end(context: Any, agent: Any, tool: Any, result: Any) -> None:
@@ -326,6 +340,10 @@ def _count_rounds(items: list[Any]) -> int:
     """How many responses have called tools."""
     groups = itertools.groupby(item.get("type", "").endswith("_output") for item in items)
     return sum(is_output for is_output, _ in groups)
+
+
+def _count_messages(items: list[Any]) -> int:
+    return sum(item.get("role") == "assistant" for item in items)
 
 
 def _for_question(guardrail: Any) -> Any:

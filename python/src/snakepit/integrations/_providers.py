@@ -25,6 +25,8 @@ _ERRORS: Final = {
     ("langchain_core", "ModelError"),
     ("snakepit", "StreamFailure"),
 }
+# An answer has reached its limit of tokens or of reasoning time.
+_LIMIT_ERROR: Final = ("pydantic_ai", "OutputTokenLimitExceeded")
 # Only its message tells whether one of these errors is about an answer that has reached its token limit.
 _OUTPUT_ERRORS: Final = {
     ("agents", "ModelBehaviorError"),
@@ -109,7 +111,9 @@ def classify(error: BaseException) -> Verdict | None:
     if isinstance(error, ProviderBusy):
         return Verdict("wait", _seconds(error.retry_after_s), error.status, error.message)
     classes = {(kind.__module__.partition(".")[0], kind.__name__) for kind in type(error).__mro__}
-    if not classes.isdisjoint(_OUTPUT_ERRORS) and _TOKEN_LIMIT.search(str(error)):
+    if _LIMIT_ERROR in classes or (
+        not classes.isdisjoint(_OUTPUT_ERRORS) and _TOKEN_LIMIT.search(str(error))
+    ):
         return Verdict("fail")
     if classes.isdisjoint(_ERRORS):
         return None

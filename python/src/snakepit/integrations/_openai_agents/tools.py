@@ -46,7 +46,7 @@ def adapt(tool: Any) -> Any:
     adapted.on_invoke_tool = functools.partial(_invoke, tool)
     policy = isinstance(tool, agents.FunctionTool) and tool.needs_approval
     if callable(policy) or (policy and run.approved_id):
-        adapted.needs_approval = functools.partial(_needs_approval, run, tool)
+        adapted.needs_approval = functools.partial(_needs_approval, tool)
     return adapted
 
 
@@ -54,8 +54,8 @@ def _inline_hint(name: str) -> str:
     return f'move the tool\'s I/O into steps, and pass SnakepitRunner(inline=["{name}"])'
 
 
-async def _needs_approval(run: Run, tool: Any, context: Any, arguments: dict[str, Any], call_id: str) -> bool:
-    if call_id == run.approved_id:
+async def _needs_approval(tool: Any, context: Any, arguments: dict[str, Any], call_id: str) -> bool:
+    if (run := current_run.get()) is not None and call_id == run.approved_id:
         return False
     if not callable(tool.needs_approval):
         return True

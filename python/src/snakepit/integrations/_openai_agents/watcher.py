@@ -22,7 +22,7 @@ from snakepit._running import workflow_body, workflow_step
 from snakepit._tools._durable import current_job, mark_final
 from snakepit.errors import Refused
 from snakepit.integrations._agent_steps import setting
-from snakepit.integrations._openai_agents import models, servers, tools
+from snakepit.integrations._openai_agents import models, servers, skills, tools
 from snakepit.integrations._openai_agents.runs import (
     Run,
     Settings,
@@ -88,7 +88,9 @@ def adapt(agent: Any, run: Run) -> Any:
     copies[key] = adapted, agent
 
     async def get_all_tools(run_context: Any) -> list[Any]:
-        return [tools.adapt(tool) for tool in await type(agent).get_all_tools(adapted, run_context)]
+        ready = set(map(id, await skills.prepare(adapted, agent, run_context, is_recorded=run.is_recorded)))
+        found = await type(agent).get_all_tools(adapted, run_context)
+        return [tool if id(tool) in ready else tools.adapt(tool) for tool in found]
 
     vars(adapted).update(
         get_all_tools=get_all_tools,
@@ -112,6 +114,13 @@ def _adapt_handoff(handoff: Any, run: Run) -> Any:
     if (reference := getattr(handoff, "_agent_ref", None)) and (target := reference()):
         adapted._agent_ref = weakref.ref(adapt(target, run))
     return adapted
+
+
+def _has_tools(agent: Any) -> bool:
+    """Reading a lazy field raises until it is loaded, and older releases of the SDK lack the last two."""
+    lazy = getattr(getattr(agent, "_lazy_config", None), "fields", ())
+    names = ("tools", "handoffs", "mcp_servers", "skills", "plugins")
+    return any(name in lazy or getattr(agent, name, None) for name in names)
 
 
 class _Watcher:
@@ -141,7 +150,7 @@ class _Watcher:
         if outer is None or (call is None and options.get("run_config") is outer.config):
             return contextlib.nullcontext((agent, options))
         is_in_step = workflow_step.get() is not None
-        if is_in_step and call and call.is_step and (agent.tools or agent.handoffs or agent.mcp_servers):
+        if is_in_step and call and call.is_step and _has_tools(agent):
             call.has_hidden_tools = True
             raise mark_final(Refused("a workflow can't record a sub-agent inside a step"))
         # In a chat turn, a guardrail's agent sees another history in each attempt.

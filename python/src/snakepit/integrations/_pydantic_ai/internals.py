@@ -55,7 +55,7 @@ def check(names: Mapping[str, str] = _NAMES) -> None:
     if missing := [f"{name} (to {reason})" for name, reason in names.items() if not _exists(name)]:
         raise ImportError(
             f"pydantic-ai {ai.__version__} or FastMCP lacks {', '.join(missing)}; "
-            "hint: upgrade Snakepit, or pin pydantic-ai-slim==2.85.* and, for MCP toolsets, fastmcp==4.2.*"
+            "hint: upgrade Snakepit, or pin pydantic-ai-slim==2.86.* and, for MCP toolsets, fastmcp==4.2.*"
         )
 
 

@@ -1,0 +1,125 @@
+"""Skills, plugins, lazy fields and progress messages, which only recent releases of the Agents SDK have."""
+
+import sys
+from pathlib import Path
+
+import agents
+import pytest
+from agents.mcp import MCPServerStdio
+from agents.skills import ScriptRuntime
+from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
+
+from snakepit import RetryLater, errors
+from snakepit.integrations.openai_agents import SnakepitRunner
+from tests.frameworks.provider import ANSWER
+from tests.frameworks.test_sdk_runner import BUSY, delegating_tool, pay, shop  # noqa: F401
+
+# ruff: noqa: F811
+
+READ = ("read_skill", {"skill_name": "refund"})
+SCRIPT = ("run_skill_script", {"skill_name": "refund", "path": "scripts/pay.py", "args": ["ann"]})
+all_modes = pytest.mark.parametrize("mode", ["in_workflow", "in_job", "turn"])
+
+
+@pytest.fixture
+def skill(shop, tmp_path):
+    """Returns a skill whose script pays its arguments."""
+    (tmp_path / "refund/scripts").mkdir(parents=True)
+    (tmp_path / "refund/SKILL.md").write_text("---\nname: refund\ndescription: Refunds\n---\nRun the script.")
+    (tmp_path / "refund/scripts/pay.py").write_text("pass")
+
+    async def run(_skill, _path, arguments, _check):
+        shop.paid += arguments
+        return "paid"
+
+    def create(**options):
+        runtime = ScriptRuntime(runner=run, runtime_id="test", extensions=[".py"], **options)
+        return agents.Skill.from_directory(tmp_path / "refund", allow_scripts=True, script_runtime=runtime)
+
+    return create
+
+
+def answer(shop, mode, agent):
+    async def run():
+        return (await SnakepitRunner().run(agent, "Go")).final_output
+
+    return shop.chat(agent)("Go") if mode == "turn" else shop.result(shop.submit(mode, run))
+
+
+@all_modes
+@pytest.mark.parametrize("is_lazy", [False, True])
+def test_a_skill_stays_selected_and_its_script_runs_once(shop, skill, mode, is_lazy):
+    async def load():
+        return skill()
+
+    agent = shop.agent("lead", [READ], [SCRIPT], tools=[], skills=[agents.lazy(load) if is_lazy else skill()])
+    shop.provider.fail("lead 1", BUSY)
+    shop.provider.fail("lead 2", BUSY)
+    assert (answer(shop, mode, agent), shop.paid) == (ANSWER, ["ann"])
+
+
+@all_modes
+def test_a_read_does_not_enable_a_script_of_the_same_response(shop, skill, mode):
+    agent = shop.agent("lead", [READ, SCRIPT], tools=[], skills=[skill()])
+    assert (answer(shop, mode, agent), shop.paid) == (ANSWER, [])
+
+
+@pytest.mark.parametrize("mode", ["in_workflow", "supervised"])
+def test_an_approved_script_runs(shop, skill, mode):
+    agent = shop.agent("lead", [READ], [SCRIPT], tools=[], skills=[skill(needs_approval=True)])
+
+    async def run():
+        return (await SnakepitRunner(by="*", timeout_s=600).run(agent, "Go")).final_output
+
+    if mode == "supervised":
+        shop.chat(agent)
+        job = shop.session.submit(mode)
+        shop.client.run_jobs()
+    else:
+        job = shop.submit(mode, run)
+    assert not shop.paid
+    job.answer(job.status().questions[0].id, True)
+    assert (shop.result(job), shop.paid) == (ANSWER, ["ann"])
+
+
+@pytest.mark.parametrize("source", ["skill", "plugin", "lazy tool"])
+def test_a_sub_agent_with_other_sources_of_tools_blocks_a_workflow(shop, skill, source):
+    async def load():
+        return shop.pay()
+
+    options = {
+        "skill": {"tools": [], "skills": [skill()]},
+        "plugin": {"tools": [], "plugins": [agents.Plugin("shop", skills=[skill()])]},
+        "lazy tool": {"tools": [agents.lazy(load)]},
+    }[source]
+    lead = shop.agent("lead", [("delegate", {})], tools=[delegating_tool(shop.agent("helper", **options))])
+    with pytest.raises(errors.Refused, match="delegate runs a sub-agent"):
+        answer(shop, "in_workflow", lead)
+    assert shop.provider.names == ["lead 0"]
+
+
+@pytest.mark.parametrize("is_also_direct", [False, True])
+def test_a_workflow_connects_to_the_server_of_a_plugin(shop, tmp_path, is_also_direct):
+    ledger = tmp_path / "ledger"
+    environment = {"LEDGER": str(ledger), "FASTMCP_CHECK_FOR_UPDATES": "off"}
+    command = {"command": sys.executable, "args": [str(Path(__file__).with_name("mcp_server.py"))]}
+    server = MCPServerStdio(command | {"env": environment}, client_session_timeout_seconds=None)
+    plugins = [agents.Plugin("bank", servers=[server])]
+    agent = shop.agent("lead", pay("ann"), tools=[], plugins=plugins, mcp_servers=[server] * is_also_direct)
+    assert answer(shop, "in_workflow", agent) == ANSWER
+    # The replay has started no second process.
+    assert [line.split()[0] for line in ledger.read_text().splitlines()] == ["pid", "pay"]
+
+
+def test_a_message_after_a_call_does_not_end_its_turn(shop):
+    first = [function_call("pay", {"to": "ann"}, call_id="1"), assistant_message("Paying. ", item_id="a")]
+    model = ScriptedModel([first, [assistant_message("Paid.", item_id="b")]])
+    chat = shop.chat(agents.Agent("lead", model=model, tools=[shop.pay(needs_approval=True)]))
+    [question] = chat("Go")["interrupts"]
+    assert (chat(True, interrupt_id=question["id"]), shop.paid) == ("Paying. Paid.", ["ann"])
+
+
+def test_a_progress_message_does_not_end_its_turn(shop):
+    progress = ModelStep([assistant_message("Looking. ", item_id="a")], end_turn=False)
+    steps = [progress, ModelStep.raise_error(RetryLater(5)), [assistant_message("Found.", item_id="b")]]
+    assert shop.chat(agents.Agent("lead", model=ScriptedModel(steps)))("Go") == "Looking. Found."

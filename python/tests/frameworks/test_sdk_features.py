@@ -1,4 +1,4 @@
-"""Skills, plugins, lazy fields and progress messages, which only recent releases of the Agents SDK have."""
+"""Features that only recent releases of the Agents SDK have, such as skills, plugins and sandboxes."""
 
 import sys
 from pathlib import Path
@@ -6,6 +6,7 @@ from pathlib import Path
 import agents
 import pytest
 from agents.mcp import MCPServerStdio
+from agents.sandbox import SandboxAgent
 from agents.skills import ScriptRuntime
 from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
 
@@ -122,4 +123,40 @@ def test_a_message_after_a_call_does_not_end_its_turn(shop):
 def test_a_progress_message_does_not_end_its_turn(shop):
     progress = ModelStep([assistant_message("Looking. ", item_id="a")], end_turn=False)
     steps = [progress, ModelStep.raise_error(RetryLater(5)), [assistant_message("Found.", item_id="b")]]
-    assert shop.chat(agents.Agent("lead", model=ScriptedModel(steps)))("Go") == "Looking. Found."
+    assert shop.chat(agents.Agent("lead", model=ScriptedModel(steps)))("Go") == "Found."
+
+
+def test_a_checkpoint_fails_its_turn(shop):
+    paused = ModelStep([assistant_message("Looking. ")], checkpoint_reason="reasoning_deadline_exceeded")
+    with pytest.raises(errors.ToolError, match="reasoning_deadline_exceeded"):
+        shop.chat(agents.Agent("lead", model=ScriptedModel([paused])))("Go")
+
+
+def test_a_skill_stays_selected_across_handoffs(shop, skill):
+    rounds = [READ], [("transfer_to_other", {})], [], [SCRIPT]
+    lead = shop.agent("lead", *rounds, tools=[], skills=[skill()])
+    lead.handoffs = [shop.agent("other", [], [], [("transfer_to_lead", {})], handoffs=[lead])]
+    shop.provider.fail("other 2", BUSY)
+    assert (answer(shop, "turn", lead), shop.paid) == (ANSWER, ["ann"])
+
+
+def test_a_run_leaves_a_lazy_agent_unchanged(shop):
+    async def load():
+        return shop.pay()
+
+    agent = shop.agent("lead", pay("ann"), tools=[agents.lazy(load)])
+    assert (answer(shop, "in_job", agent), shop.paid) == (ANSWER, ["ann"])
+    assert agent.clone(name="second").name == "second"
+
+
+@pytest.mark.parametrize("mode", ["in_workflow", "in_job"])
+@pytest.mark.parametrize("place", ["first", "handoff", "sub-agent"])
+def test_a_sandbox_agent_blocks_a_recorded_run(shop, mode, place):
+    coder = SandboxAgent("coder", model=ScriptedModel([]))
+    agent = {
+        "first": coder,
+        "handoff": shop.agent("other", handoffs=[coder]),
+        "sub-agent": shop.agent("lead", [("code", {"input": "Go"})], tools=[coder.as_tool("code", "")]),
+    }[place]
+    with pytest.raises(errors.Refused, match="SandboxAgent"):
+        answer(shop, mode, agent)

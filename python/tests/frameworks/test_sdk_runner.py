@@ -350,6 +350,20 @@ def test_a_guardrail_that_trips_gets_no_second_try(shop, side, mode):
     assert verdicts == [False]
 
 
+def test_a_turn_keeps_no_answer_that_its_guardrail_has_not_checked(shop):
+    failures = [RetryLater(5)]
+
+    @agents.output_guardrail
+    def check(*_):
+        if failures:
+            raise failures.pop()
+        return agents.GuardrailFunctionOutput(None, True)
+
+    with pytest.raises(errors.ToolError, match="tripwire"):
+        shop.chat(shop.agent("lead", pay("ann"), output_guardrails=[check]))("Go")
+    assert shop.paid == ["ann"]
+
+
 def test_a_question_that_trips_a_guardrail_is_hidden_from_later_turns(shop):
     @agents.input_guardrail(run_in_parallel=False)
     def check(_context, _agent, items):

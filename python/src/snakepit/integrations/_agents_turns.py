@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
-from agents import Agent, InputGuardrailTripwireTriggered, ItemHelpers, RunHooks, Runner
+from agents import Agent, InputGuardrailTripwireTriggered, ItemHelpers, ModelBehaviorError, RunHooks, Runner
 from agents.run import DEFAULT_MAX_TURNS
 
 from snakepit._tools._durable import mark_final
@@ -26,9 +26,6 @@ from snakepit.integrations._unanswered import OMISSION, Abridger, Role, unanswer
 from snakepit.worker._jobs._steps import step
 
 _REJECTED: Final = "Tool execution was not approved."
-# The steps that note an open call that a later attempt runs again, and a message that doesn't end the turn.
-_KEPT: Final = "keep call"
-_PROGRESS: Final = "progress message"
 
 
 async def stream_turn(
@@ -64,7 +61,7 @@ async def stream_turn(
     question = {"role": "user", "content": content}
     if shown := turn.text():
         yield shown
-    if await turn.is_finished():
+    if turn.items and turn.items[-1].get("role") == "assistant" and not _open_calls(turn.items):
         return
     settings = Settings(require_stream_end=require_stream_end, is_turn=True)
     run = Run(settings=settings, is_recorded=False, on_sub_agent=turn.keep_call)
@@ -88,6 +85,7 @@ async def stream_turn(
         await turn.answer_calls(_open_calls(turn.items).values(), INTERRUPTED)
         if partial := remainder(shown, turn.text()):
             await turn.add_items([{"role": "assistant", "content": partial}])
+    await turn.save(len(turn.items))
     if unseen := remainder(turn.text(), shown):
         yield unseen
     if pending := {index: it for index, it in _open_calls(turn.items).items() if it["call_id"] in turn.asked}:
@@ -109,16 +107,16 @@ async def _find_waiting_calls(session: Any, interrupt_id: str) -> list[int]:
     return await step(resume, name="resume", each_call=True)(interrupt_id)
 
 
-async def _is_noted(name: str, index: int, call_id: str = "", *, note: bool = False) -> bool:
-    """Whether the job has made this note about an item of its turn. With `note`, it makes the note now."""
+async def _is_kept(index: int, call_id: str, *, keep: bool = False) -> bool:
+    """Whether a later attempt runs this open call again. With `keep`, it will."""
 
-    async def noted(index: int, call_id: str) -> bool:  # noqa: ARG001
-        if not note:
+    async def kept(index: int, call_id: str) -> bool:  # noqa: ARG001
+        if not keep:
             raise LookupError
         return True
 
     with suppress(LookupError):
-        return await step(noted, name=name, each_call=False)(index, call_id)
+        return await step(kept, name="keep call", each_call=False)(index, call_id)
     return False
 
 
@@ -131,10 +129,14 @@ class _Turn:
 
     The SDK saves a round, which is a model response with its tool results, when its last tool has finished.
     This class saves the earlier results as they arrive, and skips them when the SDK saves the round.
+
+    A saved message at the end marks the turn as finished. But the SDK also adds one that only reports
+    progress, or whose output guardrail has crashed. So such a message waits for the next items or the end.
     """
 
     def __init__(self, session: Any, items: list[Any]) -> None:
         self.items = items
+        self._saved = len(items)
         # The latest round if it calls tools, and its position in `items`.
         self.round: list[Any] = []
         self._round_start = len(items)
@@ -160,12 +162,19 @@ class _Turn:
         return items
 
     async def add_items(self, items: list[Any]) -> None:
-        """Save the items that the current round hasn't saved yet."""
+        """Add the items that the current round lacks, and save all but a closing message."""
+        known = set(map(_key, self.items[self._round_start :]))
+        self.items += [item for item in items if _key(item) not in known]
+        end = len(self.items)
+        if not _open_calls(self.items):
+            while end and _is_part_of_message(self.items[end - 1]):
+                end -= 1
+        await self.save(end)
+
+    async def save(self, end: int) -> None:
+        """Write the items up to this position. The write completes even if this task is cancelled."""
         async with self._lock:
-            saved = set(map(_key, self.items[self._round_start :]))
-            new = [item for item in items if _key(item) not in saved]
-            # The write completes even if this task is cancelled.
-            self.items += new
+            new, self._saved = self.items[self._saved : end], max(self._saved, end)
             await self._session.add_items(new)
 
     async def answer_calls(self, calls: Iterable[Any], text: str) -> None:
@@ -178,7 +187,7 @@ class _Turn:
         await self.add_items(self.round)
         for index, call in _open_calls(self.items).items():
             if call["call_id"] == call_id:
-                await _is_noted(_KEPT, index, call_id, note=True)
+                await _is_kept(index, call_id, keep=True)
 
     async def decide(self, index: int, *, is_approved: bool) -> str:
         """Answer the call at this position, unless an earlier attempt has. Returns its id if it may run."""
@@ -192,19 +201,11 @@ class _Turn:
         """The open calls that run a sub-agent or wait for approval. The others count as interrupted."""
         calls = _open_calls(self.items)
         kept = [
-            index
-            for index, it in calls.items()
-            if index in waiting or await _is_noted(_KEPT, index, it["call_id"])
+            index for index, it in calls.items() if index in waiting or await _is_kept(index, it["call_id"])
         ]
         await self.answer_calls((it for index, it in calls.items() if index not in kept), INTERRUPTED)
         self.round, self._round_start = [calls[index] for index in kept], min(kept, default=len(self.items))
         return self.round.copy()
-
-    async def is_finished(self) -> bool:
-        """Whether the saved items end with the answer, not with progress or with text after a call."""
-        if not self.items or self.items[-1].get("role") != "assistant" or _open_calls(self.items):
-            return False
-        return not await _is_noted(_PROGRESS, _count_messages(self.items))
 
     def text(self) -> str:
         """The saved text of the answer."""
@@ -250,10 +251,14 @@ class _Turn:
             # Closing the stream alone would wait for the whole run.
             result.cancel()
             await events.aclose()
+        if reason := getattr(result, "checkpoint_reason", None):
+            raise mark_final(ModelBehaviorError(f"the model has paused without an answer: {reason}"))
         self.asked = {it.call_id for it in result.interruptions}
         if self.asked:
             # A handoff of the same round waits too.
             waiting = [call["call_id"] for call in _open_calls(self.round).values()]
+            if watcher.is_sandboxed(result.last_agent):
+                raise mark_final(Invalid("stream_turn can't ask for the approvals of a SandboxAgent"))
             if not self.asked.issubset(waiting):
                 problem = "stream_turn can ask for a tool's approval only if it is the agent's own function"
                 raise mark_final(Invalid(problem, hint="run this agent with SnakepitRunner in a workflow"))
@@ -276,8 +281,6 @@ class _Turn:
             if not self._is_resuming:
                 items = response.to_input_items()
                 self.round, self._round_start = items if _open_calls(items) else [], len(self.items)
-                if getattr(response, "end_turn", None) is False and not self.round:
-                    await _is_noted(_PROGRESS, _count_messages(self.items + items), note=True)
                 await given.on_llm_end(context, agent, response)
 
         async def on_tool_end(context: Any, agent: Any, tool: Any, result: Any) -> None:
@@ -317,6 +320,11 @@ def _role(item: Any) -> Role:
     return None if item.get("role") in ("system", "developer") else "answer"
 
 
+def _is_part_of_message(item: Any) -> bool:
+    """Providers reject a reasoning item without the item that follows it."""
+    return bool(item.get("role") == "assistant" or item.get("type") == "reasoning")
+
+
 def _content_field(item: Any) -> str:
     return "output" if "output" in item else "content"
 
@@ -340,10 +348,6 @@ def _count_rounds(items: list[Any]) -> int:
     """How many responses have called tools."""
     groups = itertools.groupby(item.get("type", "").endswith("_output") for item in items)
     return sum(is_output for is_output, _ in groups)
-
-
-def _count_messages(items: list[Any]) -> int:
-    return sum(item.get("role") == "assistant" for item in items)
 
 
 def _for_question(guardrail: Any) -> Any:

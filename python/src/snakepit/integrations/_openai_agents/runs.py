@@ -53,7 +53,7 @@ class Run:
     # In a chat turn: the calls that replace the first response, and the one among them that is approved.
     resumed_calls: list[Any] = field(default_factory=list)
     approved_id: str = ""
-    # In a chat turn: the saved calls that have read a skill, until they are repeated.
+    # In a chat turn: the saved calls that have read a skill.
     skill_reads: list[Any] = field(default_factory=list)
     # In a chat turn: called with the id of a tool call before its sub-agent begins.
     on_sub_agent: Callable[[str], Awaitable[None]] | None = None

@@ -56,9 +56,8 @@ async def _repeat_reads(own: tuple[Any, ...], context: Any) -> None:
     """In a chat turn that is continued, select the skills that its earlier runs have read."""
     if (run := current_run.get()) is None:
         return
-    calls, run.skill_reads = run.skill_reads, []
     for reader in (tool for tool in own if tool.name == READER):
-        for call in calls:
+        for call in run.skill_reads:
             arguments = call["arguments"]
             call_context = ToolContext(
                 context.context, tool_name=READER, tool_call_id=call["call_id"], tool_arguments=arguments

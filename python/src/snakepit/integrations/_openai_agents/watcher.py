@@ -31,6 +31,7 @@ from snakepit.integrations._openai_agents.runs import (
     inputs_of,
     record,
 )
+from snakepit.integrations._run_inputs import block
 
 
 def new_run(settings: Settings, content: Any, options: dict[str, Any], *, is_recorded: bool) -> Run:
@@ -84,7 +85,13 @@ def adapt(agent: Any, run: Run) -> Any:
         return copies[key][0]
     if "get_all_tools" in vars(agent):
         return agent
+    if run.is_recorded and is_sandboxed(agent):
+        # The SDK runs a clone without our tools, and a replay would begin with a fresh workspace.
+        block("a replay would repeat the tools of a SandboxAgent", "run it inside one step of a workflow")
     adapted = copy.copy(agent)
+    if lazy := getattr(agent, "_lazy_config", None):
+        # It notes what the agent has loaded.
+        adapted._lazy_config = copy.copy(lazy)
     copies[key] = adapted, agent
 
     async def get_all_tools(run_context: Any) -> list[Any]:
@@ -116,11 +123,16 @@ def _adapt_handoff(handoff: Any, run: Run) -> Any:
     return adapted
 
 
+def is_sandboxed(agent: Any) -> bool:
+    """Whether it is a `SandboxAgent`, which older releases of the SDK lack."""
+    return any(kind.__name__ == "SandboxAgent" for kind in type(agent).__mro__)
+
+
 def _has_tools(agent: Any) -> bool:
     """Reading a lazy field raises until it is loaded, and older releases of the SDK lack the last two."""
     lazy = getattr(getattr(agent, "_lazy_config", None), "fields", ())
     names = ("tools", "handoffs", "mcp_servers", "skills", "plugins")
-    return any(name in lazy or getattr(agent, name, None) for name in names)
+    return is_sandboxed(agent) or any(name in lazy or getattr(agent, name, None) for name in names)
 
 
 class _Watcher:
@@ -155,6 +167,8 @@ class _Watcher:
             raise mark_final(Refused("a workflow can't record a sub-agent inside a step"))
         # In a chat turn, a guardrail's agent sees another history in each attempt.
         has_key = outer.is_recorded or call is not None
+        # There, a call whose sub-agent has no steps counts as interrupted, and isn't repeated.
+        has_key &= not (outer.settings.is_turn and is_sandboxed(agent))
         is_recorded = has_key and not is_in_step and current_job(None) is not None
         return starting(new_run(outer.settings, content, options, is_recorded=is_recorded), agent, options)
 

@@ -1,7 +1,7 @@
 """Adapts what an agent's skills and plugins add: script tools, readers and MCP servers.
 
 The SDK keeps these in the agent's private plan. A reader only looks at memory, but it also selects its skill
-for the rest of the run. So readers are no steps, and run again in every attempt.
+for the rest of the run. So readers aren't recorded, and run again in every attempt.
 """
 
 from __future__ import annotations

@@ -90,7 +90,7 @@ def adapt(agent: Any, run: Run) -> Any:
         block("a replay would repeat the tools of a SandboxAgent", "run it inside one step of a workflow")
     adapted = copy.copy(agent)
     if lazy := getattr(agent, "_lazy_config", None):
-        # It notes what the agent has loaded.
+        # Loading a lazy field changes this object, which would break `clone` on the original.
         adapted._lazy_config = copy.copy(lazy)
     copies[key] = adapted, agent
 
@@ -129,7 +129,7 @@ def is_sandboxed(agent: Any) -> bool:
 
 
 def _has_tools(agent: Any) -> bool:
-    """Reading a lazy field raises until it is loaded, and older releases of the SDK lack the last two."""
+    """A lazy field raises until it is loaded. Older releases of the SDK have no skills or plugins."""
     lazy = getattr(getattr(agent, "_lazy_config", None), "fields", ())
     names = ("tools", "handoffs", "mcp_servers", "skills", "plugins")
     return is_sandboxed(agent) or any(name in lazy or getattr(agent, name, None) for name in names)
@@ -167,7 +167,7 @@ class _Watcher:
             raise mark_final(Refused("a workflow can't record a sub-agent inside a step"))
         # In a chat turn, a guardrail's agent sees another history in each attempt.
         has_key = outer.is_recorded or call is not None
-        # There, a call whose sub-agent has no steps counts as interrupted, and isn't repeated.
+        # A SandboxAgent can't be replayed, so a retried turn reports its call as interrupted.
         has_key &= not (outer.settings.is_turn and is_sandboxed(agent))
         is_recorded = has_key and not is_in_step and current_job(None) is not None
         return starting(new_run(outer.settings, content, options, is_recorded=is_recorded), agent, options)

@@ -39,15 +39,15 @@ from bench_lib.tables.ratios import in_turn, ratio
 from bench_lib.tables.report import Run, Series, markdown
 from bench_lib.tables.sessions import CELLS, SESSIONS_OF_ONE, cell_of
 
-PYDANTIC_AI = "pydantic-ai-slim==2.85.0"
+PYDANTIC_AI = "pydantic-ai-slim==2.86.0"
 # What the services on Postgres need. Each has the module NAME_chats in `bench_lib.programs`.
 PACKAGES = {
     "postgres": (),
     "plain": (PYDANTIC_AI,),
     "dbos": ("dbos==3.9.0", PYDANTIC_AI),
     "langgraph": (
-        "langgraph==1.3.6",
-        "langgraph-checkpoint-postgres==3.3.0",
+        "langgraph==1.3.7",
+        "langgraph-checkpoint-postgres==3.3.1",
         "psycopg-binary==3.3.11",
         "psycopg==3.3.11",
     ),

@@ -19,7 +19,7 @@ from bench_lib.systems.talk import READY_S, SCRIPTS
 PACKAGES = (
     "asyncpg==0.32.0",
     "aiohttp==3.14.5",
-    "granian==2.8.10",
+    "granian==3.0.0",
     "uvloop==0.24.0",
     "restate-sdk==1.5.5",
     PYDANTIC,

@@ -11,7 +11,7 @@ from bench_lib.host import processes
 from bench_lib.systems.environments import python_with
 from bench_lib.systems.stepper import Stepper
 
-RAY = "ray==2.60.0"
+RAY = "ray==2.61.0"
 
 
 class Ray(Stepper):

@@ -11,7 +11,7 @@ from pathlib import Path
 from bench_lib.host import processes
 from bench_lib.host.processes import Child
 
-CLIENT = "redis==8.1.0"
+CLIENT = "redis==8.2.1"
 SERVER = shutil.which("redis-server") or "redis-server"
 READY_S = 30.0
 

@@ -137,6 +137,7 @@ class _Turn:
     def __init__(self, session: Any, items: list[Any]) -> None:
         self.items = items
         self._saved = len(items)
+        self._write_error: Exception | None = None
         # The latest round if it calls tools, and its position in `items`.
         self.round: list[Any] = []
         self._round_start = len(items)
@@ -172,10 +173,20 @@ class _Turn:
         await self.save(end)
 
     async def save(self, end: int) -> None:
-        """Write the items up to this position. The write completes even if this task is cancelled."""
+        """Write the items up to this position. The write completes even if this task is cancelled.
+
+        The SDK continues after an error inside a tool. But only the next attempt can tell whether a failed
+        write took effect, so later writes fail too.
+        """
         async with self._lock:
+            if self._write_error is not None:
+                raise self._write_error
             new, self._saved = self.items[self._saved : end], max(self._saved, end)
-            await self._session.add_items(new)
+            try:
+                await self._session.add_items(new)
+            except Exception as error:
+                self._write_error = error
+                raise
 
     async def answer_calls(self, calls: Iterable[Any], text: str) -> None:
         """Providers reject a history in which a call has no output."""

@@ -9,7 +9,7 @@ import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from typing import Any, Final
 
-from agents import Model, ModelProvider, ModelResponse, OpenAIResponsesModel, Usage
+from agents import Model, ModelBehaviorError, ModelProvider, ModelResponse, OpenAIResponsesModel, Usage
 from agents.usage import deserialize_usage, serialize_usage
 from openai.types import responses
 
@@ -183,6 +183,9 @@ class _Request:
         # This is where `Model.with_turn_decision` puts its arguments.
         decision = getattr(last, "_agents_control", None)
         vars(response).update((name, getattr(decision, name)) for name in _DECISION if decision)
+        # The SDK's own models have raised by now. For others, it checks only the streams that it reads.
+        if last.type == "response.incomplete" and not (decision and decision.checkpoint_reason):
+            raise ModelBehaviorError("the model's stream has ended with response.incomplete")
         return response
 
     async def _stream(self) -> AsyncGenerator[Any]:

@@ -38,9 +38,12 @@ with needs_extra("openai-agents"):
 
 from snakepit.integrations._agents_turns import stream_turn
 from snakepit.integrations._approvals import run_turn
+from snakepit.integrations._openai_agents import internals as _internals
 from snakepit.integrations._openai_agents.runner import SnakepitRunner
 
 __all__ = ["SnakepitRunner", "SnakepitSession", "run_turn", "stream_turn"]
+
+_internals.check()
 
 T = TypeVar("T")
 

@@ -14,6 +14,7 @@ import pydantic_ai as ai
 from pydantic_ai.messages import CapabilityEvent, CustomEvent, EnqueuedMessagesEvent
 
 from snakepit.integrations._agent_steps import setting
+from snakepit.integrations._private_names import require_names
 
 _DISABLE_THREADS: Final = "pydantic_ai._utils:_disable_threads"
 _GUARD_CONTEXT: Final = "pydantic_ai.durable_exec._toolset:guard_run_context"
@@ -52,27 +53,14 @@ _resolve: Final = functools.cache(pkgutil.resolve_name)
 
 def check(names: Mapping[str, str] = _NAMES) -> None:
     """Raise ImportError if a name is missing."""
-    if missing := [f"{name} (to {reason})" for name, reason in names.items() if not _exists(name)]:
-        raise ImportError(
-            f"pydantic-ai {ai.__version__} or FastMCP lacks {', '.join(missing)}; "
-            "hint: upgrade Snakepit, or pin pydantic-ai-slim==2.86.* and, for MCP toolsets, fastmcp==4.2.*"
-        )
+    pins = "pydantic-ai-slim==2.86.* and, for MCP toolsets, fastmcp==4.2.*"
+    require_names(names, library=f"pydantic-ai {ai.__version__} or FastMCP", pins=pins)
 
 
 @functools.cache
 def check_mcp() -> None:
     """The same for MCP toolsets, whose module is slow to import and needs FastMCP 4."""
     check(_MCP_NAMES)
-
-
-def _exists(path: str) -> bool:
-    cut = max(path.rfind(":"), path.rfind("."))
-    try:
-        owner, name = pkgutil.resolve_name(path[:cut]), path[cut + 1 :]
-    except (ImportError, AttributeError):
-        return False
-    assigned = getattr(getattr(owner.__init__, "__code__", None), "co_names", ())
-    return hasattr(owner, name) or name in (*getattr(owner, "__dataclass_fields__", ()), *assigned)
 
 
 # --- agents and models ---

@@ -1,16 +1,33 @@
 """Features that only recent releases of the Agents SDK have, such as skills, plugins and sandboxes."""
 
+import asyncio
+import runpy
 import sys
 from pathlib import Path
 
 import agents
 import pytest
 from agents.mcp import MCPServerStdio
-from agents.sandbox import SandboxAgent
+from agents.sandbox import SandboxAgent, SandboxRunConfig
+from agents.sandbox.sandboxes import UnixLocalSandboxClient
+from agents.sandbox.snapshot import NoopSnapshotSpec
 from agents.skills import ScriptRuntime
-from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
+from agents.testing import (
+    ModelStep,
+    ScriptedModel,
+    assistant_message,
+    function_call,
+    scripted_sandbox_session,
+)
+from openai.types.responses import (
+    Response,
+    ResponseCompletedEvent,
+    ResponseCustomToolCall,
+    ResponseIncompleteEvent,
+)
 
 from snakepit import RetryLater, errors
+from snakepit.integrations import openai_agents
 from snakepit.integrations.openai_agents import SnakepitRunner
 from tests.frameworks.provider import ANSWER
 from tests.frameworks.test_sdk_runner import BUSY, delegating_tool, pay, shop  # noqa: F401
@@ -132,6 +149,51 @@ def test_a_checkpoint_fails_its_turn(shop):
         shop.chat(agents.Agent("lead", model=ScriptedModel([paused])))("Go")
 
 
+@pytest.mark.parametrize("mode", ["in_workflow", "in_job"])
+@pytest.mark.parametrize("streams", [False, True])
+def test_a_run_pauses_at_a_checkpoint_and_resumes_like_a_plain_one(shop, mode, streams):
+    def create():
+        paused = ModelStep([assistant_message("Looking. ")], checkpoint_reason="reasoning_deadline_exceeded")
+        return agents.Agent("lead", model=ScriptedModel([paused, [assistant_message("Found.", item_id="b")]]))
+
+    async def run(runner, agent):
+        paused = await runner.run(agent, "Go")
+        resumed = await runner.run(agent, paused.to_state())
+        return [paused.final_output, paused.checkpoint_reason, resumed.final_output]
+
+    runner, agent = SnakepitRunner(on_text=len if streams else None), create()
+    replayed = shop.result(shop.submit(mode, lambda: run(runner, agent)))
+    assert replayed == asyncio.run(run(agents.Runner, create()))
+    assert replayed == [None, "reasoning_deadline_exceeded", "Found."]
+
+
+def test_a_run_that_resumes_from_a_checkpoint_never_gets_the_answer_of_another(shop):
+    paused = ModelStep([assistant_message("Looking. ")], checkpoint_reason="reasoning_deadline_exceeded")
+    answers = [[assistant_message(f"For {name}", item_id="b")] for name in ("ann", "bob")]
+    agent = agents.Agent("lead", model=ScriptedModel([paused, paused, *answers]))
+    orders = [("ann", "bob"), ("bob", "ann")]
+
+    async def run():
+        runner = SnakepitRunner()
+        states = {name: (await runner.run(agent, name)).to_state() for name in orders.pop(0)}
+        return {name: (await runner.run(agent, state)).final_output for name, state in states.items()}
+
+    with pytest.raises(errors.Refused, match="history"):
+        shop.result(shop.submit("in_job", run))
+
+
+def test_an_incomplete_stream_of_a_custom_model_is_no_answer(shop):
+    response = Response.model_construct(id="r", output=[assistant_message("Take two tablets, ")], usage=None)
+    event = ResponseIncompleteEvent(type="response.incomplete", response=response, sequence_number=0)
+    agent = agents.Agent("lead", model=ScriptedModel([ModelStep.stream([event])]))
+
+    async def run():
+        return (await SnakepitRunner(on_text=len).run(agent, "Go")).final_output
+
+    with pytest.raises(errors.ToolError, match="ModelBehaviorError"):
+        shop.result(shop.submit("in_job", run))
+
+
 def test_a_skill_stays_selected_across_handoffs(shop, skill):
     rounds = [READ], [("transfer_to_other", {})], [], [SCRIPT]
     lead = shop.agent("lead", *rounds, tools=[], skills=[skill()])
@@ -160,3 +222,61 @@ def test_a_sandbox_agent_blocks_a_recorded_run(shop, mode, place):
     }[place]
     with pytest.raises(errors.Refused, match="SandboxAgent"):
         answer(shop, mode, agent)
+
+
+def sandbox_agent(shop, name, *rounds, tools, **options):
+    return SandboxAgent(name, model=shop.agent(name, *rounds).model, tools=tools, capabilities=[], **options)
+
+
+def sandbox_chat(shop, agent):
+    sandbox = SandboxRunConfig(session=scripted_sandbox_session())
+    return shop.chat(agent, run_config=agents.RunConfig(sandbox=sandbox))
+
+
+def test_a_turn_cannot_ask_for_a_sandbox_agent(shop):
+    coder = sandbox_agent(shop, "coder", pay("ann"), tools=[shop.pay(needs_approval=True)])
+    with pytest.raises(errors.ToolError, match="approvals of a SandboxAgent"):
+        sandbox_chat(shop, coder)("Go")
+    assert (shop.provider.names, shop.paid) == (["coder 0"], [])
+
+
+def test_a_sandbox_agent_blocks_a_turn_as_its_sub_agent(shop):
+    coder = sandbox_agent(shop, "coder", pay("ann"), tools=[shop.pay()])
+    lead = shop.agent("lead", [("code", {"input": "Go"})], tools=[coder.as_tool("code", "")])
+    shop.provider.fail("coder 1", BUSY)
+    with pytest.raises(errors.Refused, match="SandboxAgent"):
+        sandbox_chat(shop, lead)("Go")
+    assert (shop.provider.names, shop.paid) == (["lead 0"], [])
+
+
+def test_a_turn_continues_the_sub_agent_of_a_sandbox_agent(shop):
+    tool = shop.agent("helper", pay("ann")).as_tool("delegate", "")
+    coder = sandbox_agent(shop, "coder", [("delegate", {"input": "Pay"})], tools=[tool])
+    shop.provider.fail("helper 1", BUSY)
+    assert (sandbox_chat(shop, coder)("Go"), shop.paid) == (ANSWER, ["ann"])
+    assert shop.provider.requests[-1].results == [ANSWER]
+
+
+def test_the_skill_of_a_sandbox_agent_stays_selected(shop, skill):
+    coder = sandbox_agent(shop, "coder", [READ], [SCRIPT], tools=[], skills=[skill()])
+    shop.provider.fail("coder 1", BUSY)
+    assert (sandbox_chat(shop, coder)("Go"), shop.paid) == (ANSWER, ["ann"])
+
+
+def test_a_turn_may_hand_off_to_a_sandbox_agent_that_uses_its_workspace(shop):
+    patch = "*** Begin Patch\n*** Add File: note.txt\n+tablets\n*** End Patch"
+    write = ResponseCustomToolCall(type="custom_tool_call", name="apply_patch", call_id="1", input=patch)
+    read = function_call("exec_command", {"cmd": "cat note.txt"}, call_id="2")
+    response = Response.model_construct(id="r", output=[write], usage=None)
+    written = ResponseCompletedEvent(type="response.completed", response=response, sequence_number=0)
+    model = ScriptedModel([ModelStep.stream([written]), [read], [assistant_message("Done.")]])
+    lead = shop.agent("lead", [("transfer_to_coder", {})], handoffs=[SandboxAgent("coder", model=model)])
+    sandbox = SandboxRunConfig(client=UnixLocalSandboxClient(), snapshot=NoopSnapshotSpec())
+    assert shop.chat(lead, run_config=agents.RunConfig(sandbox=sandbox))("Go") == "Done."
+    assert "tablets" in model.calls[-1].input[-1]["output"]
+
+
+def test_a_missing_private_name_is_found_on_import(monkeypatch):
+    monkeypatch.delattr("agents.agent.AgentBase._bind_configuration")
+    with pytest.raises(ImportError, match=r"lacks \S*_bind_configuration .* pin openai-agents"):
+        runpy.run_path(openai_agents.__file__)

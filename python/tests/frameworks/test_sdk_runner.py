@@ -456,6 +456,37 @@ def test_a_local_tool_without_steps_blocks_the_job(shop):
         shop.submit("in_job", run)
 
 
+def test_a_local_tool_of_a_sub_agent_blocks_a_turn(shop):
+    helper = shop.agent("helper", tools=[agents.ShellTool(executor=str)])
+    lead = shop.agent("lead", [("delegate", {"input": "Go"})], tools=[helper.as_tool("delegate", "")])
+    with pytest.raises(errors.Refused, match="ShellTool"):
+        shop.chat(lead)("Go")
+    assert shop.provider.names == ["lead 0"]
+
+
+def test_a_local_tool_may_run_outside_a_job(shop):
+    agent = shop.agent("lead", tools=[agents.ShellTool(executor=str)])
+    assert asyncio.run(SnakepitRunner().run(agent, "Go")).final_output == ANSWER
+
+
+def test_a_failed_write_leaves_no_gap_in_the_history(shop, monkeypatch):
+    add_items, failures = SnakepitSession.add_items, [ConnectionError()]
+
+    async def fail_once(session, items):
+        if failures and any(it.get("type") == "function_call" for it in items):
+            raise failures.pop()
+        await add_items(session, items)
+
+    monkeypatch.setattr(SnakepitSession, "add_items", fail_once)
+    tool = shop.agent("helper", pay("ann")).as_tool("delegate", "")
+    chat = shop.chat(shop.agent("lead", [("delegate", {"input": "Pay"})], tools=[tool]))
+    assert (chat("Go"), shop.paid) == (ANSWER, ["ann"])
+    shop.provider.scripts.clear()
+    chat("Thanks")
+    text = shop.provider.requests[-1].text
+    assert text.count('"function_call"') == text.count('"function_call_output"') == 1
+
+
 def test_a_workflow_connects_to_an_mcp_server_only_while_it_needs_to(shop, tmp_path):
     ledger = tmp_path / "ledger"
     environment = {"LEDGER": str(ledger), "FASTMCP_CHECK_FOR_UPDATES": "off"}

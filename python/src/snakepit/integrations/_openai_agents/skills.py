@@ -34,6 +34,11 @@ async def prepare(adapted: Any, original: Any, context: Any, *, is_recorded: boo
     return own
 
 
+def share(adapted: Any, clone: Any) -> None:
+    """Give an agent's adapted plan to the clone that runs in its place."""
+    clone._skill_plan = adapted._skill_plan
+
+
 def _with_steps(plugins: Any, original: Any) -> Any:
     """The SDK lists a server only once, even if the agent and several plugins have it."""
     by_server = {id(it.client): it for it in plugins.bindings}

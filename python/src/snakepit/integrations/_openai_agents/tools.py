@@ -39,8 +39,9 @@ def adapt(tool: Any) -> Any:
         return tool
     if not hasattr(tool, "on_invoke_tool"):
         is_local = any(getattr(tool, name, None) for name in _EXECUTORS)
-        if is_local and not run.settings.is_turn and tool.name not in run.settings.inline:
-            block(f"a replay would repeat the calls of the {type(tool).__name__}", _inline_hint(tool.name))
+        if is_local and run.is_recorded and tool.name not in run.settings.inline:
+            hint = "hand off to this sub-agent instead" if run.settings.is_turn else _inline_hint(tool.name)
+            block(f"a replay would repeat the calls of the {type(tool).__name__}", hint)
         return tool
     adapted = copy.copy(tool)
     adapted.on_invoke_tool = functools.partial(_invoke, tool)

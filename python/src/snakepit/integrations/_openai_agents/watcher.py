@@ -37,21 +37,27 @@ from snakepit.integrations._run_inputs import block
 def new_run(settings: Settings, content: Any, options: dict[str, Any], *, is_recorded: bool) -> Run:
     """The state for a run with these arguments."""
     run = Run(settings=settings, parent=current_call.get(), is_recorded=is_recorded)
+    context = options.get("context")
     if is_recorded and isinstance(content, agents.RunState):
-        # It needs no prompt and no inputs, because its first request follows a call with a recorded id.
         if "get_all_tools" not in vars(content._current_agent):
             problem = "a job can't record a run that it restores from a saved RunState"
             raise mark_final(Refused(problem, hint="ask for approvals in a workflow, or with stream_turn"))
+        # Its keys have no prompt, and after a checkpoint no call id. Only a parent's call tells runs apart.
+        if run.parent is None:
+            context = content._context if context is None else context
+            run.inputs = inputs_of(settings, content._original_input, _unwrap(context))
     elif is_recorded:
         *history, run.prompt = (
             [content] if isinstance(content, str) else to_jsonable_python(content) or [None]
         )
-        context = options.get("context")
         elsewhere = [options.get(name) for name in ("previous_response_id", "conversation_id")]
         history += [*elsewhere, getattr(options.get("session"), "session_id", None)]
-        is_wrapped = isinstance(context, agents.RunContextWrapper)
-        run.inputs = inputs_of(settings, history, cast("Any", context).context if is_wrapped else context)
+        run.inputs = inputs_of(settings, history, _unwrap(context))
     return run
+
+
+def _unwrap(context: Any) -> object:
+    return context.context if isinstance(context, agents.RunContextWrapper) else context
 
 
 @contextlib.contextmanager
@@ -86,21 +92,33 @@ def adapt(agent: Any, run: Run) -> Any:
     if "get_all_tools" in vars(agent):
         return agent
     if run.is_recorded and is_sandboxed(agent):
-        # The SDK runs a clone without our tools, and a replay would begin with a fresh workspace.
-        block("a replay would repeat the tools of a SandboxAgent", "run it inside one step of a workflow")
+        # A replay would begin with a fresh workspace.
+        hint = "hand off to it instead" if run.settings.is_turn else "run it inside one step of a workflow"
+        block("a replay would repeat the tools of a SandboxAgent", hint)
     adapted = copy.copy(agent)
     if lazy := getattr(agent, "_lazy_config", None):
         # Loading a lazy field changes this object, which would break `clone` on the original.
         adapted._lazy_config = copy.copy(lazy)
     copies[key] = adapted, agent
 
-    async def get_all_tools(run_context: Any) -> list[Any]:
+    async def get_all_tools(owner: Any, run_context: Any) -> list[Any]:
         ready = set(map(id, await skills.prepare(adapted, agent, run_context, is_recorded=run.is_recorded)))
-        found = await type(agent).get_all_tools(adapted, run_context)
+        if owner is not adapted:
+            skills.share(adapted, owner)
+        found = await type(agent).get_all_tools(owner, run_context)
         return [tool if id(tool) in ready else tools.adapt(tool) for tool in found]
 
+    def clone(**changes: Any) -> Any:
+        cloned = type(agent).clone(adapted, **changes)
+        # In place of a SandboxAgent, the SDK runs a clone whose capabilities are bound to the workspace.
+        if "capabilities" in changes:
+            cloned.get_all_tools = functools.partial(get_all_tools, cloned)
+        return cloned
+
+    if is_sandboxed(agent):
+        adapted.clone = clone
     vars(adapted).update(
-        get_all_tools=get_all_tools,
+        get_all_tools=functools.partial(get_all_tools, adapted),
         model=models.adapt(agent.model),
         handoffs=[_adapt_handoff(it, run) for it in agent.handoffs],
         mcp_servers=[servers.adapt(it) if run.is_recorded else it for it in agent.mcp_servers],
@@ -129,10 +147,13 @@ def is_sandboxed(agent: Any) -> bool:
 
 
 def _has_tools(agent: Any) -> bool:
-    """A lazy field raises until it is loaded. Older releases of the SDK have no skills or plugins."""
-    lazy = getattr(getattr(agent, "_lazy_config", None), "fields", ())
+    """Older releases of the SDK have no skills or plugins."""
     names = ("tools", "handoffs", "mcp_servers", "skills", "plugins")
-    return is_sandboxed(agent) or any(name in lazy or getattr(agent, name, None) for name in names)
+    try:
+        return is_sandboxed(agent) or any(getattr(agent, name, None) for name in names)
+    except agents.UserError:
+        # The field is lazy, and hasn't been loaded.
+        return True
 
 
 class _Watcher:
@@ -167,8 +188,6 @@ class _Watcher:
             raise mark_final(Refused("a workflow can't record a sub-agent inside a step"))
         # In a chat turn, a guardrail's agent sees another history in each attempt.
         has_key = outer.is_recorded or call is not None
-        # A SandboxAgent can't be replayed, so a retried turn reports its call as interrupted.
-        has_key &= not (outer.settings.is_turn and is_sandboxed(agent))
         is_recorded = has_key and not is_in_step and current_job(None) is not None
         return starting(new_run(outer.settings, content, options, is_recorded=is_recorded), agent, options)
 

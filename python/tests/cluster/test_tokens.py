@@ -13,6 +13,7 @@ import pytest
 
 import snakepit_bridge_pb2 as pb
 from snakepit import LocalCluster
+from snakepit._proto.cluster_v1_pb2 import PutUserRequest
 from tests.support import mcp_node
 from tests.support.mcp_node import Mcp
 from tests.support.real_nodes import bridge_stub
@@ -78,7 +79,11 @@ def test_a_token_in_a_wrong_form_is_refused(mcp_cluster: LocalCluster, send: Sen
 def test_a_request_just_after_a_change_has_the_new_rights(mcp_cluster: LocalCluster) -> None:
     token = urlsplit(user(mcp_cluster, "add", "moved", "--sessions", "moved-0/*")).username
     stub, metadata = bridge_stub(mcp_cluster.endpoints[0]), [("authorization", f"Bearer {token}")]
-    for number in range(1, 4):
-        user(mcp_cluster, "set", "moved", "--sessions", f"moved-{number}/*")
-        request = pb.InitializeSessionRequest(session_id=f"moved-{number}/a")
-        assert stub.InitializeSession(request, metadata=metadata, timeout=WAIT_S).success
+    # Unlike the CLI, this leaves the node no time to reload its users by itself.
+    with grpc.insecure_channel(mcp_cluster.endpoints[0], options=[("grpc.enable_http_proxy", 0)]) as channel:
+        put_user = channel.unary_unary("/snakepit.cluster.v1.Cluster/PutUser")
+        for number in range(1, 100):
+            change = PutUserRequest(name="moved", roles=["client"], sessions=[f"moved-{number}/*"])
+            put_user(change.SerializeToString(), timeout=WAIT_S)
+            request = pb.InitializeSessionRequest(session_id=f"moved-{number}/a")
+            assert stub.InitializeSession(request, metadata=metadata, timeout=WAIT_S).success

@@ -2,11 +2,12 @@
 //!
 //! Users are cached in memory, and reloaded every second, or before a request if the log has grown. Before rejecting a
 //! token, the node catches up with the leader and reloads once more, so that a new token works immediately on every
-//! node.
+//! node. It does the same after it has changed a user, so that its next request has the new permissions.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
@@ -67,6 +68,9 @@ pub(crate) struct Users {
     replica: Arc<Replica>,
     cache: watch::Sender<UserCache>,
     reload_state: Mutex<ReloadState>,
+    /// The log index of the latest change that was made through this node, and the latest that a request has waited for.
+    changed_index: AtomicU64,
+    awaited_index: AtomicU64,
 }
 
 /// The cached users, and whether they can be trusted.
@@ -91,15 +95,26 @@ struct ReloadState {
 }
 
 impl Users {
-    /// Creates the cache, and keeps reloading it until `stop`.
-    pub(crate) fn start(replica: Arc<Replica>, stop: CancellationToken) -> Arc<Self> {
-        let users = Arc::new(Self {
+    /// Creates an empty cache.
+    pub(crate) fn new(replica: Arc<Replica>) -> Arc<Self> {
+        Arc::new(Self {
             replica,
             cache: watch::Sender::default(),
             reload_state: Mutex::default(),
-        });
-        tasks::spawn_until(&stop, users.clone().reload_periodically());
-        users
+            changed_index: AtomicU64::new(0),
+            awaited_index: AtomicU64::new(0),
+        })
+    }
+
+    /// Keeps reloading the users until `stop`.
+    pub(crate) fn start(self: &Arc<Self>, stop: &CancellationToken) {
+        tasks::spawn_until(stop, self.clone().reload_periodically());
+    }
+
+    /// Makes later requests wait for the change at this log index. Reloading here instead would end the request of an
+    /// administrator who replaces their own token, before they get the new one.
+    pub(crate) fn record_change(&self, index: u64) {
+        self.changed_index.fetch_max(index, Ordering::SeqCst);
     }
 
     async fn reload_periodically(self: Arc<Self>) {
@@ -137,10 +152,15 @@ impl Users {
         user.map(|user| user.name.clone()).unwrap_or_default()
     }
 
-    /// Reloads the users if they may have changed, so that new permissions apply at once. Never waits for another
-    /// reload.
+    /// Reloads the users if they may have changed, so that new permissions apply at once. Waits for another reload only
+    /// after [`Self::record_change`].
     async fn refresh(&self) {
-        if let Ok(mut reload_state) = self.reload_state.try_lock()
+        let changed_index = self.changed_index.load(Ordering::SeqCst);
+        if changed_index > self.awaited_index.load(Ordering::SeqCst) {
+            self.reload_from_leader().await;
+            self.awaited_index
+                .fetch_max(changed_index, Ordering::SeqCst);
+        } else if let Ok(mut reload_state) = self.reload_state.try_lock()
             && reload_state
                 .last_refresh
                 .is_none_or(|time| time.elapsed() >= REFRESH_INTERVAL)

@@ -44,7 +44,7 @@ use self::departure::{
 };
 use self::heal::HealOutcome;
 use self::servers::{WorkerSockets, serve_clients, serve_peers, serve_workers};
-use crate::gate::{MetricsGate, Users};
+use crate::gate::MetricsGate;
 use crate::listen::{Certificates, Listeners, REQUESTS_GRACE};
 use crate::ops::health::{ProcessChecks, Readiness, StartupPhase};
 use crate::peers::Peers;
@@ -224,7 +224,8 @@ pub async fn run(
     servers.spawn(serve_workers(node.clone(), workers, late_stop.clone()).boxed());
     // A node that was replaced or removed while it was down must not answer any client.
     let dismissal = replica.group.dismissal(ignored_rank).await;
-    let users = Users::start(replica.clone(), stop.clone());
+    let users = node.users.clone();
+    users.start(&stop);
     metrics_gate.enable_tokens(users.clone());
     if let Some(listener) = listeners.web.filter(|_| dismissal.is_none()) {
         let address = listeners.client.address()?;

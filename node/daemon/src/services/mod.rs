@@ -38,6 +38,7 @@ pub(crate) use self::serve::{Method, Reply, Scope};
 use crate::calls::Router;
 use crate::dispatch::Dispatcher;
 use crate::failure::Failure;
+use crate::gate::Users;
 use crate::jobs::Jobs;
 use crate::locks::Locked as _;
 use crate::peers::Peers;
@@ -60,6 +61,7 @@ pub struct Node {
     pub replica: Arc<Replica>,
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) subjects: Arc<Subjects>,
+    pub(crate) users: Arc<Users>,
     pub(crate) archive: Arc<Archive>,
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) backups: Arc<BackupReports>,
@@ -116,6 +118,7 @@ impl Node {
             job_items,
             jobs,
             subjects: Arc::new(Subjects::new(replica.clone())),
+            users: Users::new(replica.clone()),
             archive: Arc::new(Archive::new(replica.clone())),
             capacity: Arc::new(Capacity::new(replica.clone())),
             uploads: Arc::new(Uploads::new(replica.clone(), backups.clone())),

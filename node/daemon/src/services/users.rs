@@ -23,6 +23,7 @@ pub(crate) async fn put(scope: Scope, mut request: PutUserRequest) -> Reply<PutU
     let (index, Answer::UserPut { expires_ms }) = scope.propose(Body::PutUser(body)).await? else {
         return Err(request_id_reused());
     };
+    scope.node.users.record_change(index);
     Ok((index, PutUserResponse { expires_ms }))
 }
 
@@ -64,6 +65,7 @@ pub(crate) async fn remove(scope: Scope, request: RemoveUserRequest) -> Reply<Re
     let (index, existed) = scope
         .propose_and_check_existed(Body::RemoveUser(body))
         .await?;
+    scope.node.users.record_change(index);
     Ok((index, RemoveUserResponse { existed }))
 }
 

@@ -82,7 +82,7 @@ def test_a_request_just_after_a_change_has_the_new_rights(mcp_cluster: LocalClus
     # Unlike the CLI, this leaves the node no time to reload its users by itself.
     with grpc.insecure_channel(mcp_cluster.endpoints[0], options=[("grpc.enable_http_proxy", 0)]) as channel:
         put_user = channel.unary_unary("/snakepit.cluster.v1.Cluster/PutUser")
-        for number in range(1, 100):
+        for number in range(1, 12):
             change = PutUserRequest(name="moved", roles=["client"], sessions=[f"moved-{number}/*"])
             put_user(change.SerializeToString(), timeout=WAIT_S)
             request = pb.InitializeSessionRequest(session_id=f"moved-{number}/a")

@@ -1,5 +1,6 @@
 """What `test_framework_laws.py` needs from a framework. Each `adapter_NAME.py` has a subclass `Adapter`."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -18,6 +19,8 @@ class Setup:
     # If set, the agent also has the tool `delegate(input: str)`. It runs a sub-agent with these tools and the
     # model "helper", in the framework's usual way and without any mark.
     helper_tools: list[Any] | None = None
+    # If set, `delegate` is a function of the program, which calls this before it runs the sub-agent.
+    before_helper: Callable[[], object] | None = None
     # Whether `tools` need approval. A workflow asks `APPROVERS`, and rejects after `DEADLINE_S`.
     needs_approval: bool = False
     # Whether to use the option that accepts a stream without an end marker.

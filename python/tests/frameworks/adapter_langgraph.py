@@ -71,6 +71,8 @@ class Adapter(BaseAdapter):
 
             async def delegate(input: str) -> str:  # noqa: A002
                 """Ask the helper."""
+                if setup.before_helper:
+                    setup.before_helper()
                 return (await helper.ainvoke({"messages": [input]}))["messages"][-1].text
 
             tools.append(delegate)

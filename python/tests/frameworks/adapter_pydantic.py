@@ -72,6 +72,8 @@ class Adapter(BaseAdapter):
 
             @agent.tool
             async def delegate(ctx: ai.RunContext[Deps], input: str) -> str:  # noqa: A002
+                if setup.before_helper:
+                    setup.before_helper()
                 return (await helper.run(input, usage=ctx.usage)).output
 
         return agent

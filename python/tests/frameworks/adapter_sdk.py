@@ -36,7 +36,13 @@ class Adapter(BaseAdapter):
         tools = [agents.function_tool(it, needs_approval=setup.needs_approval) for it in setup.tools]
         if setup.helper_tools is not None:
             helper = agent_of(setup.url, "helper", map(agents.function_tool, setup.helper_tools), setup.api)
-            tools.append(helper.as_tool("delegate", "Delegate a task."))
+
+            @agents.function_tool
+            async def delegate(input: str) -> str:  # noqa: A002
+                setup.before_helper()
+                return (await agents.Runner.run(helper, input)).final_output
+
+            tools.append(delegate if setup.before_helper else helper.as_tool("delegate", "Delegate a task."))
         self.agent = agent_of(
             setup.url, "lead", tools, setup.api, instructions=lambda run, _: f"Serve {run.context}."
         )

@@ -361,6 +361,28 @@ def test_law_3_a_job_fails_at_once_only_if_no_wait_can_help(stage, mode, refusal
 
 
 @every_mode
+def test_law_3_a_tool_does_not_run_again_while_its_sub_agent_waits(stage, mode):
+    stage.build(
+        [("delegate", {"input": "Word the receipt"})],
+        helper_tools=[],
+        before_helper=lambda: stage.paid.append("ann"),
+    )
+    stage.provider.fail("helper 0", *[Refuse(429, {"Retry-After": "5"})] * 4)
+    assert (stage.answer(stage.start(mode, advance_s=60)), stage.paid) == (ANSWER, ["ann"])
+    assert stage.provider.names == ["lead 0", *["helper 0"] * 5, "lead 1"]
+
+
+@every_mode
+def test_law_3_a_long_wait_of_a_sub_agent_suspends_the_job(stage, mode):
+    stage.build([("delegate", {"input": "Help"})], helper_tools=[], before_helper=lambda: None)
+    stage.provider.fail("helper 0", *[Refuse(429, {"Retry-After": "400"}, "No room")] * (RETRIES + 1))
+    job = stage.start(mode)
+    assert "429: No room" in stage.reasons()
+    stage.client.run_jobs(advance_s=1300)
+    assert stage.answer(job) == ANSWER
+
+
+@every_mode
 def test_law_3_a_job_is_blocked_after_a_day(stage, mode):
     stage.build(pay("ann"))
     stage.provider.fail("lead 1", *[Refuse(429, {"Retry-After": str(DAY // 4)}, "No room")] * 99)
@@ -377,12 +399,12 @@ def test_law_3_a_job_is_blocked_after_a_day(stage, mode):
 
 
 @every_mode
-@pytest.mark.parametrize("refusal", [Refuse(429, {"Retry-After": "5"}), Refuse(500)], ids=["wait", "retry"])
+@pytest.mark.parametrize("refusal", [Refuse(429, {"Retry-After": "400"}), Refuse(500)], ids=["wait", "retry"])
 def test_law_4_a_sub_agent_pays_once(stage, mode, refusal):
     stage.provider.scripts["helper"] = [pay("ann", "bob"), "Both are paid."]
     stage.build([("delegate", {"input": "Pay them"})], tools=[], helper_tools=[stage.pay])
     stage.provider.fail("helper 1", refusal)
-    job = stage.start(mode, advance_s=10)
+    job = stage.start(mode, advance_s=410)
     assert (stage.answer(job), sorted(stage.paid)) == (ANSWER, ["ann", "bob"])
     assert stage.provider.names == ["lead 0", "helper 0", "helper 1", "helper 1", "lead 1"]
     assert "Both are paid." in stage.provider.requests[-1].results[0]

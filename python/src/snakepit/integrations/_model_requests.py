@@ -16,11 +16,10 @@ from langchain_core.tracers.context import register_configure_hook
 from snakepit._running import StopRequest, current
 from snakepit._tools._durable import mark_final
 from snakepit._tools._hang_up import Abandoned, hang_up_on_stop, stop_scope
-from snakepit.integrations._providers import IncompleteStream, check_finish_reason, plan_retry
-from snakepit.worker._jobs._provider_waits import ProviderBusy
+from snakepit.integrations._providers import IncompleteStream, check_finish_reason, mark_retry
 
 # Their APIs end every stream with a marker. LangChain doesn't require it behind a gateway, or before 1.9.3.
-_PROVIDERS: Final = ("anthropic", "azure", "openai")
+PROVIDERS_WITH_END: Final = ("anthropic", "azure", "openai")
 
 
 @dataclass(slots=True)
@@ -69,7 +68,7 @@ class RequestGuard(BaseCallbackHandler):
             # This request is part of a cancelled task's cleanup.
             stop = None
         settings: Any = (serialized or {}).get("kwargs")
-        is_known = settings is not None and (metadata or {}).get("ls_provider") in _PROVIDERS
+        is_known = settings is not None and (metadata or {}).get("ls_provider") in PROVIDERS_WITH_END
         needs_end = is_known and settings.get("require_finish_signal") is not False
         self._requests[run_id] = _Request(is_known, needs_end, stop, stop_watching)
 
@@ -103,13 +102,10 @@ class RequestGuard(BaseCallbackHandler):
                 raise
 
     def on_llm_error(self, error: BaseException, *, run_id: UUID, **_: Any) -> None:
-        """Mark the error for the worker. It keeps its class, because a fallback or the node may handle it."""
+        """Mark the error for the worker. A fallback or the node may still handle it."""
         self._end(run_id)
         self.on_failed_request(run_id)
-        try:
-            plan_retry(error)
-        except ProviderBusy as busy:
-            vars(error)["provider_busy"] = busy
+        mark_retry(error)
 
     def on_failed_request(self, run_id: UUID) -> None:
         """Called when a request has ended without a whole response."""

@@ -140,6 +140,14 @@ def plan_retry(error: BaseException) -> None:
     vars(error)["retry"] = verdict.action == "retry"
 
 
+def mark_retry(error: BaseException) -> None:
+    """Like `plan_retry`, for an error that must keep its class, because the program may handle it."""
+    try:
+        plan_retry(error)
+    except ProviderBusy as busy:
+        vars(error)["provider_busy"] = busy
+
+
 def is_transient(error: BaseException) -> bool:
     """Whether another try may help against an error."""
     verdict = classify(error)

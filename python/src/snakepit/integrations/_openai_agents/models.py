@@ -14,7 +14,7 @@ from agents.usage import deserialize_usage, serialize_usage
 from openai.types import responses
 
 from snakepit._running import workflow_step
-from snakepit.integrations._openai_agents.runs import Run, Settings, current_run, record
+from snakepit.integrations._openai_agents.runs import Call, Run, Settings, current_run, record
 from snakepit.integrations._providers import (
     IncompleteStream,
     StreamFailure,
@@ -22,6 +22,7 @@ from snakepit.integrations._providers import (
     classify,
     planning_retries,
 )
+from snakepit.integrations._waits_in_place import Waits
 
 _DECISION: Final = ("checkpoint_reason", "end_turn")
 _DETAILS: Final = ("request_id", "raw_usage", *_DECISION)
@@ -81,14 +82,23 @@ class _Request:
         self._run = run
         self._model: Model = _with_finish_reason(model, run.settings)
         self._positional, self._named = positional, named
+        self._waits = Waits()
+        self._has_output = False
         run.settings.is_at_token_limit = False
 
     async def send(self, on_event: Callable[[Any], None] | None) -> ModelResponse:
         """Get the whole response. With `on_event`, the model streams."""
-        if on_event is not None:
-            return await self._collect(on_event)
-        with self._noting_errors():
-            return await self._model.get_response(*self._positional, **self._named)
+        self._has_output = False
+        while True:
+            try:
+                if on_event is not None:
+                    return await self._collect(on_event)
+                with self._noting_errors():
+                    return await self._model.get_response(*self._positional, **self._named)
+            except Exception as error:
+                if not self._plan_wait(error):
+                    raise
+            await self._waits.pause_async()
 
     async def events(self) -> AsyncIterator[Any]:
         """The events for the SDK. A replay has only the last one, which has the whole response."""
@@ -97,7 +107,7 @@ class _Request:
             calls, run.resumed_calls = run.resumed_calls, []
             yield _completion(ModelResponse(_as_output(calls), Usage(), None))
         elif not run.is_recorded:
-            items, has_output = self._input(), False
+            items = self._input()
             if run.abridger is not None:
                 run.abridger.address(getattr(self._model, "model", None))
             while True:
@@ -106,13 +116,14 @@ class _Request:
                 try:
                     async with contextlib.aclosing(self._stream()) as events:
                         async for event in events:
-                            has_output |= event.type not in _OPENING
                             yield event
                 except Exception as error:
-                    if has_output or not (run.abridger and run.abridger.shorten_after(error, items)):
+                    abridger = None if self._has_output else run.abridger
+                    if not (abridger and abridger.shorten_after(error, items)) and not self._plan_wait(error):
                         raise
                 else:
                     return
+                await self._waits.pause_async()
         else:
             live: asyncio.Queue[Any] = asyncio.Queue()
 
@@ -158,6 +169,14 @@ class _Request:
         usage = deserialize_usage(stored["usage"])
         return ModelResponse(_as_output(stored["output"]), usage, stored["response_id"], **details)
 
+    def _caller(self) -> Call | None:
+        """The tool call that fails with this request, unless the request is a workflow's step."""
+        return None if self._run.is_recorded and workflow_step.get() is not None else self._run.parent
+
+    def _plan_wait(self, error: Exception) -> bool:
+        call = self._caller()
+        return bool(call and call.has_effects and not self._has_output and self._waits.plan(error))
+
     def _input(self) -> Any:
         return self._named["input"] if "input" in self._named else self._positional[1]
 
@@ -197,6 +216,7 @@ class _Request:
         with self._noting_errors():
             try:
                 async for event in events:
+                    self._has_output |= event.type not in _OPENING
                     match event.type:
                         case "response.completed" | "response.incomplete":
                             has_ended = True
@@ -223,10 +243,8 @@ class _Request:
 
     @contextlib.contextmanager
     def _noting_errors(self) -> Iterator[None]:
-        """Classify a failure. Unless the request is a workflow's step, its tool call must fail with it."""
-        run = self._run
-        call = None if run.is_recorded and workflow_step.get() is not None else run.parent
-        if call is not None:
+        """Classify a failure, and note it for the tool call."""
+        if (call := self._caller()) is not None:
             call.failure = None
         try:
             with planning_retries():

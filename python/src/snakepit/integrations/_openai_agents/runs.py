@@ -69,6 +69,8 @@ class Call:
 
     run: Run
     id: str
+    # Whether suspending the job would run the program's code again: this tool's, or an enclosing one's.
+    has_effects: bool
     # The error of a sub-agent that a later attempt may overcome. The SDK would only tell the model.
     failure: Exception | None = None
     # Whether it runs as a step, and whether it has started a sub-agent with tools there in a workflow.

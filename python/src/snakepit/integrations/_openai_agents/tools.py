@@ -70,7 +70,9 @@ async def _needs_approval(tool: Any, context: Any, arguments: dict[str, Any], ca
 async def _invoke(tool: Any, context: Any, arguments: str) -> Any:
     if (run := current_run.get()) is None:
         return await _resolve(tool.on_invoke_tool(context, arguments))
-    call = Call(run, context.tool_call_id)
+    # The tool of `as_tool` has no effects besides those of its sub-agent, which are steps.
+    is_agent = getattr(tool, "_is_agent_tool", False)
+    call = Call(run, context.tool_call_id, not is_agent or bool(run.parent and run.parent.has_effects))
 
     async def invoke() -> Any:
         with setting(current_call, call):
@@ -81,8 +83,7 @@ async def _invoke(tool: Any, context: Any, arguments: str) -> Any:
 
     try:
         with _running(run):
-            # The tool of `as_tool` has no effects besides those of its sub-agent, which are steps.
-            if not run.is_recorded or getattr(tool, "_is_agent_tool", False):
+            if not run.is_recorded or is_agent:
                 return await invoke()
             return await _record(call, tool.name, context, arguments, invoke)
     except Exception:

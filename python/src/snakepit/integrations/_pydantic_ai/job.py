@@ -24,6 +24,7 @@ from snakepit.integrations._pydantic_ai.run import (
     Run,
     deliver,
     has_output_code,
+    last_response,
     outer_options,
     position_of,
 )
@@ -117,7 +118,7 @@ class JobRun(Run):
             return [{**self.dump_response(response), "effects": effects}]
 
         # The ids of the previous calls keep concurrent runs with the same prompt apart.
-        previous = _last_response(ctx)
+        previous = last_response(ctx)
         calls = [call.tool_call_id for call in previous.tool_calls] if previous and ctx.run_step > 1 else []
         [stored] = await run_in_parts(request, "model", [*position_of(ctx), calls])
         self._has_unrecorded_output = "effects" not in stored
@@ -144,13 +145,13 @@ class JobRun(Run):
         """Run a tool call as a step."""
         if ctx.tool_call_approved and call.tool_call_id not in self._decided:
             # A handler has approved the call during the run.
-            await record_decision(_last_response(ctx), call, ai.ToolApproved(), None)
+            await record_decision(last_response(ctx), call, ai.ToolApproved(), None)
         return await self._execute(ctx, f"tool {tool_def.name}", call, lambda: handler(args))
 
     async def _execute(
         self, ctx: ai.RunContext[Any], name: str, part: ai.ToolCallPart, tool: Callable[[], Awaitable[Any]]
     ) -> Any:
-        call = Call(name, ctx.deps, tool)
+        call = Call(name, ctx, tool)
         # Like a step that is called again after it has failed, such a call keeps its idempotency key.
         identity = (name, json.dumps(part.args_as_dict(), sort_keys=True, default=repr))
         retried = self._retried.setdefault(identity, [])
@@ -189,7 +190,7 @@ class JobRun(Run):
         """Run an output function and the output validators as a step."""
         if ctx.partial_output or self._has_unrecorded_output or not has_output_code(ctx, output_context):
             return await handler(output)
-        call = Call("output", ctx.deps, lambda: handler(output))
+        call = Call("output", ctx, lambda: handler(output))
 
         async def process(_position: object) -> Any:
             outcome, value, effects = await self._run_code(ctx, call)
@@ -198,7 +199,7 @@ class JobRun(Run):
                 raise _UnstorableError
             return [outcome, value, effects]
 
-        response = _last_response(ctx)
+        response = last_response(ctx)
         position = [response and response.timestamp, response and response.text, ctx.tool_call_id]
         try:
             outcome, value, *rest = await run_in_parts(process, "output", position)
@@ -243,7 +244,3 @@ def _deliver(call: Call, outcome: str, value: Any) -> Any:
         # pydantic-ai has counted the original as a retry already.
         raise call.signal
     return deliver(outcome, value)
-
-
-def _last_response(ctx: ai.RunContext[Any]) -> ai.ModelResponse | None:
-    return next((it for it in reversed(ctx.messages) if isinstance(it, ai.ModelResponse)), None)

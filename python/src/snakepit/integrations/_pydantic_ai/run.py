@@ -8,16 +8,17 @@ from contextvars import ContextVar
 from typing import Any, Final, NoReturn, Protocol
 
 import pydantic_ai as ai
-from pydantic_ai.capabilities import AbstractCapability
+from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.exceptions import ToolFailed, ToolFailedError, ToolRetryError
 from pydantic_ai.models import Model
 from pydantic_ai.models.wrapper import WrapperModel
 
 from snakepit._running import workflow_body
 from snakepit.integrations._agent_steps import setting
-from snakepit.integrations._providers import IncompleteStream, check_finish_reason, plan_retry
+from snakepit.integrations._providers import IncompleteStream, check_finish_reason, mark_retry, plan_retry
 from snakepit.integrations._pydantic_ai import internals, messages
 from snakepit.integrations._run_inputs import RunInputs
+from snakepit.integrations._waits_in_place import Waits
 
 Handler = Callable[[ai.RunContext[Any], AsyncIterable[Any]], Awaitable[None]]
 
@@ -44,8 +45,13 @@ class Options(Protocol):
 class Call:
     """A call of a tool or of output code, inside a step. Its outcome is stored as a name and a value."""
 
-    def __init__(self, name: str, deps: object, function: Callable[[], Awaitable[Any]]) -> None:
-        self.name, self.deps, self._function = name, deps, function
+    def __init__(self, name: str, ctx: ai.RunContext[Any], function: Callable[[], Awaitable[Any]]) -> None:
+        self.name, self._function = name, function
+        outer, response = running_call.get(), last_response(ctx)
+        # The `deps` that parallel tools may be changing while it runs.
+        self.contended: tuple[object, ...] = outer.contended if outer else ()
+        if response is not None and len(response.tool_calls) > 1:
+            self.contended += (ctx.deps,)
         self.has_run = False
         self.value: Any = None
         self.signal: Exception | None = None
@@ -89,7 +95,9 @@ class Run(AbstractCapability[Any]):
 
     async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:  # noqa: ARG002
         """Tell the job whether and when to try again. The errors of streams bypass `wrap_model_request`."""
-        if workflow_body.get() is None:
+        if running_call.get() is not None:
+            mark_retry(error)
+        elif workflow_body.get() is None:
             plan_retry(error)
         raise error
 
@@ -97,8 +105,8 @@ class Run(AbstractCapability[Any]):
         """Note the run's inputs before its first request."""
         if self._inputs is not None:
             return
-        # The outer run has compared them, and its parallel tools may be changing them.
-        is_shared = (call := running_call.get()) is not None and call.deps is ctx.deps
+        # The outer run has compared these, and a replay may find other changes of its tools in them.
+        is_shared = (call := running_call.get()) is not None and any(it is ctx.deps for it in call.contended)
         self._inputs = RunInputs(
             history=_content(ctx.messages),
             deps=None if is_shared else ctx.deps,
@@ -118,6 +126,33 @@ class Run(AbstractCapability[Any]):
             self._inputs.check(stored.get("inputs"))
             internals.discount(response.usage)
         return response
+
+
+class WaitingInPlace(AbstractCapability[Any]):
+    """For a run inside a tool or a workflow's step, which a suspended job would run again."""
+
+    _waits: Waits
+
+    def get_ordering(self) -> CapabilityOrdering:
+        """Let fallbacks see an error first."""
+        return CapabilityOrdering(position="outermost")
+
+    async def before_model_request(self, ctx: ai.RunContext[Any], request_context: Any) -> Any:  # noqa: ARG002
+        """Each request has its own limit."""
+        self._waits = Waits()
+        return request_context
+
+    async def on_model_request_error(self, *_: Any, error: Exception, **__: Any) -> NoReturn:
+        """Try again after the provider's pause."""
+        if not self._waits.plan(error):
+            raise error
+        await self._waits.pause_async()
+        raise ai.RetryModelRequest
+
+
+def last_response(ctx: ai.RunContext[Any]) -> ai.ModelResponse | None:
+    """The model's latest response."""
+    return next((it for it in reversed(ctx.messages) if isinstance(it, ai.ModelResponse)), None)
 
 
 def position_of(ctx: ai.RunContext[Any]) -> list[Any]:

@@ -16,7 +16,7 @@ from snakepit.integrations._pydantic_ai import internals, mcp
 from snakepit.integrations._pydantic_ai.events import EventSteps
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
 from snakepit.integrations._pydantic_ai.job import JobRun
-from snakepit.integrations._pydantic_ai.run import Run, outer_options
+from snakepit.integrations._pydantic_ai.run import Run, WaitingInPlace, outer_options, running_call
 from snakepit.integrations._pydantic_ai.workflow import Outermost, StepRun, WorkflowRun
 from snakepit.worker._workflows._model import OWN_BRANCH
 
@@ -81,6 +81,8 @@ class SnakepitSteps(AbstractCapability[Any]):
             parts = [self] if workflow_step.get() is None else [*parts, StepRun(self)]
             if handler is not None:
                 parts.append(ProcessEventStream(handler))
+        if body is None and (running_call.get() is not None or workflow_step.get() is not None):
+            parts.insert(0, WaitingInPlace())
         return CombinedCapability(parts) if len(parts) > 1 else parts[0]
 
     async def before_run(self, ctx: ai.RunContext[Any]) -> None:

@@ -115,7 +115,7 @@ class WorkflowRun(Run):
                     problem = "in a workflow, output code can't change messages or the state of capabilities"
                     raise mark_final(ai.UserError(problem))
 
-        call = Call("output", ctx.deps, process)
+        call = Call("output", ctx, process)
         if (stored := await self.run_code(ctx, call, {})) is None:
             await self.refuse_sub_agent(call, "return its input as the output, and run it from the workflow")
         outcome, value, extras = stored
@@ -268,7 +268,7 @@ class _Toolset(ai.WrapperToolset[Any]):
                 if own.usage != isolated.usage:
                     call.extras["usage"] = own.usage - isolated.usage
 
-        call = Call(f"tool {name}", ctx.deps, execute)
+        call = Call(f"tool {name}", ctx, execute)
         return call
 
 

@@ -2,12 +2,14 @@
 
 import asyncio
 import contextlib
+import email
 import enum
 import functools
 import itertools
 import sqlite3
 import uuid
-from collections import namedtuple
+from argparse import Namespace
+from collections import UserDict, namedtuple
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
 from pathlib import Path
@@ -15,8 +17,13 @@ from types import MappingProxyType
 from typing import Annotated
 
 import attrs
+import numpy as np
+import pandas as pd
+import polars as pl
+import pyarrow as pa
 import pydantic_ai as ai
 import pytest
+from langchain_core.documents import Document
 from pydantic import BaseModel, Field, SecretStr
 from pydantic_ai.models.wrapper import WrapperModel
 
@@ -98,6 +105,22 @@ Before = make_dataclass("Order", ["id"])
 After = make_dataclass("Order", ["id", ("count", int, 1), ("notes", list, field(default_factory=list))])
 
 
+LIBRARY_RECORDS = [
+    lambda name: UserDict(name=name),
+    lambda name: Namespace(name=name),
+    lambda name: bytearray(name.encode()),
+    lambda name: email.message_from_string(f"To: {name}\n\nHello"),
+    lambda name: ai.BinaryContent(name.encode(), media_type="application/pdf"),
+    lambda name: ai.DocumentUrl(f"https://example.com/{name}.pdf"),
+    lambda name: Document(page_content=name),
+    lambda name: np.array([name]),
+    lambda name: pd.Series({"name": name}),
+    lambda name: pd.DataFrame({"name": [name]}),
+    lambda name: pl.DataFrame({"name": [name]}),
+    lambda name: pa.table({"name": [name]}),
+]
+
+
 def difference(first, second, ignore=()):
     """The parts that block the retry of a job whose deps change from `first` to `second`."""
     stored = []
@@ -136,6 +159,7 @@ def difference(first, second, ignore=()):
         ([Patient("ann")], [Patient("bob")]),
         (row("ann"), row("bob")),
         (MappingProxyType({"name": "ann"}), MappingProxyType({"name": "bob"})),
+        *((record("ann"), record("bob")) for record in LIBRARY_RECORDS),
     ],
 )
 def test_plain_data_counts_at_any_depth(ann, bob):
@@ -163,6 +187,10 @@ def test_plain_data_counts_at_any_depth(ann, bob):
         ({"pin": 1234, "db_passwd": "one"}, {"pin": 4321, "db_passwd": "two"}),
         (row("ann", "one"), row("ann", "two")),
         (Patient("ann"), with_visits(Patient("ann"))),
+        *((record("ann"), record("ann")) for record in LIBRARY_RECORDS),
+        tuple(
+            pd.DataFrame({"at": [datetime(2027, 1, it, tzinfo=UTC)], "token": [f"t{it}"]}) for it in (1, 2)
+        ),
     ],
 )
 def test_secrets_times_clients_and_new_fields_do_not_count(first, second):
@@ -200,7 +228,7 @@ def test_stored_digests_stay_valid_and_differ_between_jobs():
 @pytest.mark.parametrize("tool", ["as_job", "as_workflow"])
 def test_a_sub_agent_inherits_the_ignored_parts(tool):
     world = World()
-    world.fail("clerk 1", refusal(429))
+    world.fail("clerk 1", refusal(429, 400))
     request_ids = itertools.count()
 
     async def delegate() -> None:
@@ -225,10 +253,53 @@ def test_a_sub_agent_inherits_the_ignored_parts(tool):
 
     with world.stage(as_job, as_workflow) as stage:
         job = stage.submit(tool)
-        stage.client.run_jobs(advance_s=120)
+        stage.client.run_jobs(advance_s=500)
         stage.result(job)
     assert next(request_ids) > 1
     assert world.events.count("clerk 0") == 1
+
+
+def test_a_sub_agent_compares_the_deps_that_its_tool_has_changed():
+    world, customers = World(), ["bob", "ann"]
+    lead, clerk = world.agent("lead", [("write", {})]), world.agent("clerk")
+
+    @lead.tool
+    async def write(ctx: ai.RunContext[Deps]) -> None:
+        ctx.deps.customer = customers.pop()
+        await clerk.run("Write a letter", deps=ctx.deps)
+        if customers:
+            raise RetryLater(0)
+
+    async def run() -> None:
+        await lead.run("Go", deps=Deps())
+
+    with testing.connect([run]) as client, pytest.raises(errors.Refused, match=r"blocked.*deps\.customer"):
+        client.submit("run").result()
+
+
+@pytest.mark.parametrize("tool", ["as_job", "as_workflow"])
+def test_a_tool_can_handle_the_rate_limit_of_its_sub_agent(tool):
+    world = World()
+    world.fail("clerk 0", refusal(429, 3600))
+    lead, clerk = world.agent("lead", [("advise", {})]), ai.Agent(world.model("clerk"))
+
+    @lead.tool_plain
+    async def advise() -> str:
+        try:
+            return (await clerk.run("Help")).output
+        except ai.ModelHTTPError:
+            return "busy"
+
+    @durable
+    async def as_job() -> str:
+        return (await lead.run("Go")).output
+
+    @workflow
+    async def as_workflow() -> str:
+        return (await lead.run("Go")).output
+
+    with testing.connect([as_job, as_workflow]) as client:
+        assert client.submit(tool).result() == "lead: busy"
 
 
 def test_the_keys_of_a_map_count():

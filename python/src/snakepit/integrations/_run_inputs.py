@@ -11,7 +11,7 @@ import functools
 import hashlib
 import re
 from collections import deque
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -42,14 +42,29 @@ SECRET_NAME: Final = re.compile(
 _GUESSABLE_NAME: Final = re.compile(
     r"(?i)pass(word|wd|phrase|code)|(^|[_-])(pwd|pin|otp|cvv|cvc)(_?code)?$|(signing|encryption).?key$"
 )
-# The rows of sqlite3, asyncpg and SQLAlchemy, and read-only maps, by package and class.
-_ROWS: Final = (
-    "sqlite3.Row",
-    "asyncpg.Record",
-    "sqlalchemy.Row",
-    "sqlalchemy.RowMapping",
-    "builtins.mappingproxy",
-)
+# Of a table, only this many rows count, so that a large one doesn't slow every run.
+_ROWS_MAX: Final = 100
+# What counts of the libraries' classes that hold data, by package and class. Any other could be a client.
+_CONTENTS: Final[dict[str, Callable[[Any], object]]] = {
+    "sqlite3.Row": dict,
+    "asyncpg.Record": dict,
+    "sqlalchemy.Row": lambda it: dict(it._mapping),
+    "sqlalchemy.RowMapping": dict,
+    "bson.ObjectId": str,
+    "builtins.mappingproxy": dict,
+    "builtins.bytearray": bytes,
+    "collections.UserDict": dict,
+    "argparse.Namespace": vars,
+    "email.Message": lambda it: [it.items(), it.get_payload()],
+    "langchain_core.Document": lambda it: [it.page_content, it.metadata],
+    "pydantic_ai.BinaryContent": lambda it: it.data,
+    "pydantic_ai.FileUrl": lambda it: it.url,
+    "numpy.ndarray": lambda it: it.tolist() if it.dtype.hasobject else it.tobytes(),
+    "pandas.DataFrame": lambda it: dict(it.items()),
+    "pandas.Series": lambda it: [len(it), it.head(_ROWS_MAX).to_dict()],
+    "polars.DataFrame": lambda it: [len(it), it.head(_ROWS_MAX).to_dict(as_series=False)],
+    "pyarrow.Table": lambda it: [len(it), it.slice(0, _ROWS_MAX).to_pydict()],
+}
 DEPTH_MAX: Final = 16
 _TEXT_MODULES: Final = ("pathlib", "pathlib._local", "ipaddress", "fractions")
 # A larger map is one part, so that each response stores little.
@@ -86,7 +101,7 @@ class RunInputs:
             return
         self._digests[deps_name] = digest(None)
         for name, value in fields.items():
-            if (part := f"{deps_name}.{name}") not in self._ignored and not _is_secret(name, value):
+            if (part := f"{deps_name}.{name}") not in self._ignored and not is_secret_field(name, value):
                 form = _plain(value, (id(deps),))
                 # An empty entry, or one that has only a client, counts as a missing one.
                 if not self._is_map or form not in (None, []):
@@ -189,12 +204,12 @@ def _plain(value: Any, ancestors: tuple[int, ...] = (), *, is_history: bool = Fa
     plain = functools.partial(_plain, ancestors=(*ancestors, id(value)), is_history=is_history)
     if issubclass(kind, dict):
         return sorted(
-            ascii((plain(key), plain(it))) for key, it in [*value.items()] if not _is_secret(key, it)
+            ascii((plain(key), plain(it))) for key, it in [*value.items()] if not is_secret_field(key, it)
         )
     if (fields := _fields(value, is_history=is_history)) is not None:
         # Without the fields at their defaults, so that a class can gain some while jobs are open.
         declared = _declared(kind)
-        forms = {name: plain(it) for name, it in fields.items() if not _is_secret(name, it)}
+        forms = {name: plain(it) for name, it in fields.items() if not is_secret_field(name, it)}
         defaults = {name: plain(getattr(declared.get(name), "default", None)) for name in forms}
         return sorted((name, it) for name, it in forms.items() if it not in (defaults[name], [], None))
     if issubclass(kind, SEQUENCES):
@@ -237,13 +252,11 @@ def _declared(kind: type) -> Mapping[str, Any]:
 
 
 def _identity(value: Any) -> object:
-    """What tells sessions, database rows and MongoDB's ids apart. None for other objects of libraries."""
+    """What tells sessions, database rows, tables and files apart. None for other objects of libraries."""
     kind: Any = type(value)
-    name = f"{kind.__module__.partition('.')[0]}.{kind.__name__}"
-    if name in _ROWS:
-        return dict(getattr(value, "_mapping", value))
-    if name == "bson.ObjectId":
-        return str(value)
+    for base in kind.__mro__:
+        if content := _CONTENTS.get(f"{base.__module__.partition('.')[0]}.{base.__name__}"):
+            return content(value)
     if issubclass(kind, SessionBase | AsyncSessionBase):
         return value.id
     if hasattr(kind, "_sa_class_manager"):
@@ -251,7 +264,8 @@ def _identity(value: Any) -> object:
     return value.pk if hasattr(getattr(kind, "_meta", None), "pk") else None
 
 
-def _is_secret(name: object, value: object) -> bool:
+def is_secret_field(name: object, value: object) -> bool:
+    """Whether the name of a field or a key marks its value as a secret."""
     if type(name) is not str or type(value) is bool:
         return False
     return bool(

@@ -1,6 +1,7 @@
 """What only LangGraph needs for the laws in `test_framework_laws.py`."""
 
 import contextlib
+import json
 import threading
 import uuid
 from collections.abc import AsyncIterator
@@ -11,14 +12,16 @@ import httpx
 import pytest
 from google.genai.errors import APIError
 from langchain.agents import create_agent
-from langchain.agents.middleware import ModelFallbackMiddleware
+from langchain.agents.middleware import ModelFallbackMiddleware, before_model
+from langchain_core.caches import InMemoryCache
 from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.language_models import ParrotFakeChatModel
-from langchain_core.messages import HumanMessage
+from langchain_core.messages import AIMessage, HumanMessage, RemoveMessage
 from langchain_core.prompts import ChatPromptTemplate
 from langchain_core.runnables import ConfigurableField
 from langchain_core.tools import tool as as_tool
 from langgraph.func import task
+from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.types import RetryPolicy, interrupt
 from openai import LengthFinishReasonError, RateLimitError
 from pydantic import BaseModel, ValidationError
@@ -39,6 +42,7 @@ from snakepit import (
 from snakepit._client._scope import CLUSTER_SCOPE
 from snakepit._proto.session_v1_pb2 import GetJobRequest
 from snakepit._transport import _methods
+from snakepit.integrations._job_turn import INTERRUPTED
 from snakepit.integrations.langgraph import (
     SnakepitSaver,
     astream_turn,
@@ -159,10 +163,10 @@ def test_a_retry_with_another_request_is_blocked_until_its_part_is_ignored(provi
         assert (job.retry().result(), provider.names) == (ANSWER, ["lead 0"])
 
 
-@pytest.mark.parametrize("is_second_turn", [False, True])
-def test_a_chat_may_change_its_prompt_in_a_retry_but_not_run_a_second_turn(provider, is_second_turn):
+@pytest.mark.parametrize(("is_second_turn", "second"), [(False, "bob"), (True, "bob"), (True, "ann")])
+def test_a_chat_may_change_its_prompt_in_a_retry_but_not_run_a_second_turn(provider, is_second_turn, second):
     graph = sync_react(chat_model("chat", provider.url), [])
-    prompts = ["bob", "ann"]
+    prompts = [second, "ann"]
 
     @durable(name="reply", serial=True)
     def reply(session: Session) -> str:
@@ -174,7 +178,7 @@ def test_a_chat_may_change_its_prompt_in_a_retry_but_not_run_a_second_turn(provi
         return state["messages"][-1].text
 
     outcome = (
-        pytest.raises(errors.Refused, match=r"turn\.content") if is_second_turn else contextlib.nullcontext()
+        pytest.raises(errors.Refused, match="second turn") if is_second_turn else contextlib.nullcontext()
     )
     with serving(graph, reply) as (_, session), outcome:
         assert session.submit("reply").result() == ANSWER
@@ -183,12 +187,17 @@ def test_a_chat_may_change_its_prompt_in_a_retry_but_not_run_a_second_turn(provi
 def test_a_workflow_that_replays_a_turn_for_another_customer_is_blocked(provider):
     graph, customers = sync_react(chat_model("chat", provider.url), []), ["ann"]
 
+    @durable(name="child", serial=True)
+    async def child(session: AsyncTransaction, content: str) -> AsyncIterator[str]:
+        async for token in astream_turn(graph, config_of(session), content):
+            yield token
+
     @workflow(name="reply")
     async def reply(session: AsyncSession) -> None:
-        await run_turn(session, "turn", f"Write to {customers[-1]}", by="*", timeout_s=60)
+        await run_turn(session, child, f"Write to {customers[-1]}", by="*", timeout_s=60)
         await session.wait_for("go", timeout_s=60, default=None)
 
-    with serving(graph, reply) as (client, session):
+    with serving(graph, child, reply) as (client, session):
         session.submit("reply")
         client.run_jobs()
         customers.append("bob")
@@ -235,6 +244,37 @@ def test_text_that_the_graph_replaces_is_shown_once(provider, remedy):
         job = session.submit("turn", content="Go")
         assert (job.result(), "".join(job.stream())) == (ANSWER, ANSWER)
     assert provider.names == ["lead 0"] * 2
+
+
+@pytest.mark.parametrize("edit", ["replace", "remove", "discard", "extend"])
+def test_the_text_is_the_answer_that_the_graph_saves(provider, edit):
+    model = chat_model("chat", provider.url)
+    saved = f"{ANSWER} Ask a doctor." if edit == "extend" else "Ask a doctor."
+
+    async def ask(state):
+        answer = await model.ainvoke(state["messages"])
+        return {"messages": [answer if edit in ("replace", "remove") else AIMessage(saved)]}
+
+    def guard(state):
+        name = state["messages"][-1].id
+        edits = {"replace": [AIMessage(saved, id=name)], "remove": [RemoveMessage(id=name), AIMessage(saved)]}
+        return {"messages": edits.get(edit, [])}
+
+    builder = StateGraph(MessagesState).add_sequence([ask, guard]).add_edge(START, "ask")
+    with serving(builder.compile(SnakepitSaver())) as (_, session):
+        job = session.submit("turn", content="Go")
+        assert (job.result(), "".join(job.stream())) == (saved, saved)
+        assert job.status().attempt == (1 if edit == "extend" else 2)
+    assert provider.names == ["lead 0"]
+
+
+def test_a_cut_stream_is_not_cached(provider):
+    provider.fail("lead 0", Cut())
+    graph = react(chat_model("chat", provider.url, cache=InMemoryCache()), []).compile(SnakepitSaver())
+    with serving(graph, retries=1) as (client, session):
+        job = session.submit("turn", content="Go")
+        client.run_jobs(advance_s=10)
+        assert job.result() == ANSWER
 
 
 def test_a_cut_stream_fails_without_astream_turn_too(provider):
@@ -539,6 +579,78 @@ def test_a_failed_call_does_not_repeat_the_others_of_its_node(provider, tool, pl
     assert ["paid ann", "paid bob", "paid cy"] in [it.results for it in provider.requests]
 
 
+@sync_and_async
+@pytest.mark.parametrize("removed", [slice(-2), slice(-3, -2)], ids=["all but the call", "the question"])
+def test_a_turn_continues_after_the_graph_has_removed_its_question(provider, tool, removed):
+    paid = []
+
+    def pay(to: str) -> None:
+        """Pay somebody."""
+        paid.append(to)
+
+    @before_model
+    def trim(state, _runtime):
+        return {"messages": [RemoveMessage(id=it.id) for it in state["messages"][removed] if paid]}
+
+    def reply(request):
+        if "Pay Ann" in request.text:
+            provider.refused["ann"] = BUSY_FOR_LONG
+            return [("pay", {"to": "ann"})]
+        return "Paid." if paid else "Hello."
+
+    provider.scripts["lead"] = [reply] * 3
+    model = chat_model("chat", provider.url)
+    with serving(create_agent(model, [pay], middleware=[trim], checkpointer=SnakepitSaver())) as (
+        client,
+        session,
+    ):
+        session.submit(tool, content="Hi").result()
+        job = session.submit(tool, content="Pay Ann")
+        client.run_jobs()
+        assert "429" in job.status().reason
+        provider.refused.clear()
+        client.run_jobs(advance_s=401)
+        assert (job.result(), paid) == ("Paid.", ["ann"])
+
+
+@sync_and_async
+@pytest.mark.parametrize("depth", [0, 1, 2])
+def test_the_next_turn_sees_the_finished_calls_of_a_failed_one(provider, tool, depth):
+    def pay(to: str) -> str:
+        """Pay somebody."""
+        if to == "cy":
+            raise ConnectionError
+        return f"paid {to}"
+
+    model = chat_model("chat", provider.url)
+    builder = react(lambda state: {"messages": [model.invoke(state["messages"])]}, [pay])
+    for _ in range(depth):
+        builder = StateGraph(MessagesState).add_node("agent", builder.compile()).add_edge(START, "agent")
+    provider.scripts["lead"] = [[("pay", {"to": "ann"})], [("pay", {"to": it}) for it in ("bob", "cy")]]
+    with serving(builder.compile(SnakepitSaver())) as (_, session):
+        with pytest.raises(errors.ToolError, match="ConnectionError"):
+            session.submit(tool, content="Go").result()
+        provider.scripts.clear()
+        assert session.submit(tool, content="Did it work?").result() == ANSWER
+    sent = json.loads(provider.requests[-1].text)["messages"]
+    assert [it["role"][0] for it in sent] == list("uatattu")
+    assert [it["content"] for it in sent if it["role"] == "tool"] == ["paid ann", "paid bob", INTERRUPTED]
+
+
+def test_checkpoints_have_no_credentials_of_the_configuration(provider):
+    graph = sync_react(chat_model("chat", provider.url), [])
+    held = {"user": "ann", "api_key": "s3cret", "database": "postgres://app:s3cret@db/shop"}
+
+    @durable(name="metadata")
+    def metadata(session: Session) -> list:
+        graph.invoke({"messages": ["Go"]}, {"configurable": {"thread_id": session.id, **held}})
+        return [it.metadata for it in graph.checkpointer.list(config_of(session), filter={"user": "ann"})]
+
+    with serving(graph, metadata) as (_, session):
+        stored = session.submit("metadata").result()
+    assert (len(stored), "s3cret" in str(stored)) == (3, False)
+
+
 # --- 5. A stop ends the provider's request ---
 
 
@@ -635,6 +747,34 @@ def test_each_call_gets_its_own_approval(provider, tool):
         assert paid == ["ann", "cy"]
         assert session.submit(tool, content=False, interrupt_id=pending["bob"]).result() == ANSWER
     assert paid == ["ann", "cy"]
+
+
+@sync_and_async
+def test_a_retried_approval_does_not_get_the_answer_of_a_later_turn(provider, tool):
+    def pay(to: str) -> None:
+        """Pay somebody."""
+        interrupt({"to": to})
+        raise ConnectionError
+
+    provider.scripts["lead"] = [[("pay", {"to": "ann"})]]
+    with serving(sync_react(chat_model("chat", provider.url), [pay])) as (_, session):
+        session.submit(tool, content="Go").result()
+        job = session.submit(tool, content=True, interrupt_id=session.submit("pending").result()["ann"])
+        with pytest.raises(errors.ToolError, match="ConnectionError"):
+            job.result()
+        provider.scripts.clear()
+        session.submit(tool, content="When do you open?").result()
+        with pytest.raises(errors.ToolError, match="no longer pending"):
+            job.retry(force=True).result()
+
+
+def test_a_workflow_refuses_a_turn_that_may_not_be_atomic():
+    @workflow(name="support")
+    async def support(session: AsyncSession) -> str:
+        return await run_turn(session, "turn", "Go", by="*", timeout_s=60)
+
+    with serving(None, support) as (_, session), pytest.raises(errors.ToolError, match="atomic tool"):
+        session.submit("support").result()
 
 
 def test_a_workflow_asks_for_each_interrupt(provider):

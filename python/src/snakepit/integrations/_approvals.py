@@ -25,7 +25,7 @@ def pause(text: str, interrupts: Iterable[tuple[str, Any]]) -> None:
 
 async def run_turn(
     session: AsyncSession,
-    tool: str | Callable[..., Any],
+    tool: Callable[..., Any],
     content: Any,
     /,
     *,
@@ -44,10 +44,10 @@ async def run_turn(
     As with any `submit`, a replay with another `content` or other `arguments` blocks the workflow.
     """
     require_workflow("run_turn")
-    if callable(tool) and not is_atomic(tool):
+    if not callable(tool) or not is_atomic(tool):
         # The result of any other generator is only its last token.
         hint = "make it serial, and give it the parameter `session: AsyncTransaction`"
-        raise mark_final(Invalid("run_turn needs an atomic tool", hint=hint))
+        raise mark_final(Invalid("run_turn needs the function of an atomic tool", hint=hint))
     turn = {"content": content}
     while True:
         child = await session.submit(tool, **turn, **arguments)

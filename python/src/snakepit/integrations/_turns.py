@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing
+from itertools import pairwise
 from typing import Any, Final
 from uuid import UUID, uuid4
 from weakref import WeakKeyDictionary
@@ -15,7 +16,6 @@ from langchain_core.messages import (
     BaseMessage,
     HumanMessage,
     RemoveMessage,
-    ToolMessage,
 )
 from langchain_core.runnables import RunnableConfig
 from langchain_core.runnables.config import merge_configs
@@ -29,16 +29,25 @@ from snakepit._tools._until_stopped import until_stopped
 from snakepit.errors import Invalid
 from snakepit.integrations._approvals import pause
 from snakepit.integrations._chat_models import TURN
-from snakepit.integrations._interrupts import aresume_input, resume_input
-from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
+from snakepit.integrations._graph_thread import (
+    Thread,
+    ids_of,
+    messages_of,
+    missing_results,
+    question_indexes,
+    run_sync,
+    with_results,
+)
+from snakepit.integrations._interrupts import resume_input
+from snakepit.integrations._job_turn import is_stopped, remainder, turn_key
 from snakepit.integrations._model_requests import RequestGuard
 from snakepit.integrations._providers import planning_retries
-from snakepit.integrations._run_inputs import RunInputs
+from snakepit.integrations._run_inputs import RunInputs, block
 from snakepit.integrations._tool_calls import split_tool_nodes
 
 _INPUTS: Final = "snakepit_inputs"
-# For each attempt: the digests with which it has first used each question.
-_seen: Final[WeakKeyDictionary[object, dict[object, dict[str, str]]]] = WeakKeyDictionary()
+# For each attempt: the inputs with which it has first used each question.
+_seen: Final[WeakKeyDictionary[object, dict[object, RunInputs]]] = WeakKeyDictionary()
 
 
 def turn_input(
@@ -55,7 +64,7 @@ def turn_input(
     graph. Otherwise, it has the message, after an error result for each tool call that an interrupted turn
     has left unanswered. The input of a failed turn stays in the thread.
 
-    Each job runs one turn of a thread, so a second, different turn blocks the job. Unless the tool is
+    Each job runs one turn of a thread, so a second turn blocks the job. Unless the tool is
     serial, so does a retry with another `content` or `configurable`. To resume the job, pass the parts that
     its reason names as `ignore`.
 
@@ -65,13 +74,8 @@ def turn_input(
 
     From then on, each `ToolNode` of the graph saves its calls one by one, as tasks named `tool_call`.
     """
-    _refuse_breakpoints(graph)
-    split_tool_nodes(graph)
-    if interrupt_id is not None:
-        return resume_input(graph, config, interrupt_id, content)
-    latest = graph.get_state(config)
-    saved = graph.get_state(latest.config) if latest.tasks else latest
-    return _input(latest, saved, _Question(config, content, ignore))
+    thread = Thread(graph, config, is_async=False)
+    return run_sync(_begin(thread, _Question(config, content, ignore), interrupt_id))[0]
 
 
 async def aturn_input(
@@ -83,16 +87,8 @@ async def aturn_input(
     ignore: Collection[str] = (),
 ) -> Any:
     """See `turn_input`."""
-    return await _ainput(graph, config, _Question(config, content, ignore), interrupt_id)
-
-
-async def _ainput(graph: Any, config: RunnableConfig, question: _Question, interrupt_id: str | None) -> Any:
-    _refuse_breakpoints(graph)
-    split_tool_nodes(graph)
-    if interrupt_id is not None:
-        return await aresume_input(graph, config, interrupt_id, question.content)
-    latest = await graph.aget_state(config)
-    return _input(latest, await graph.aget_state(latest.config) if latest.tasks else latest, question)
+    thread = Thread(graph, config, is_async=True)
+    return (await _begin(thread, _Question(config, content, ignore), interrupt_id))[0]
 
 
 async def astream_turn(
@@ -115,9 +111,12 @@ async def astream_turn(
     """
     if options.get("interrupt_before") or options.get("interrupt_after"):
         _refuse_breakpoint()
-    answer, asked = _Answer(), _Question(config, content, ignore, options.get("context"))
+    thread = Thread(graph, config, is_async=True)
+    asked = _Question(config, content, ignore, options.get("context"))
+    graph_input, earlier = await _begin(thread, asked, interrupt_id)
+    answer = _Answer(earlier)
     stream = graph.astream(
-        await _ainput(graph, config, asked, interrupt_id),
+        graph_input,
         merge_configs(config, {"callbacks": [answer]}),
         stream_mode=["messages", "values"],
         subgraphs=True,
@@ -137,14 +136,14 @@ async def astream_turn(
         gc.collect()
         # An update as END keeps the writes of finished tasks, and drops the other tasks.
         await graph.aupdate_state(config, None, as_node=END)
-        question = await _ainput(graph, config, asked, None) if interrupt_id is None else None
+        question = (await _begin(thread, asked, None))[0] if interrupt_id is None else None
         state = (await graph.aget_state(config)).values
         unsaved = answer.unsaved(state.get("messages", []))
         update = question or {"messages": unsaved}
         await graph.abulk_update_state(config, [[(update, START, None)], [(None, END, None)]])
         if not question and (text := answer.add_state((), state)):
             yield text
-    elif answer.must_restart():
+    elif answer.must_restart() or answer.is_replaced("".join(shown)):
         # Only a new attempt resets the stream. It replays the saved text, and repeats no request.
         raise RetryLater(0)
     elif answer.is_paused and (interrupts := (await graph.aget_state(config)).interrupts):
@@ -188,29 +187,38 @@ class _Question:
     def message(self, message_id: str) -> HumanMessage:
         """The message to add. Providers don't get its metadata."""
         message = HumanMessage(self.content, id=message_id)
-        self.check(message)
+        self.check(message, has_ended=False)
         # A chat's retry may differ, for example in the documents that it has retrieved for the prompt.
         if self._inputs is not None and not self._call.entry.is_serial:
             message.response_metadata[_INPUTS] = self._inputs.stored
         return message
 
-    def check(self, saved: BaseMessage) -> None:
+    def check(self, saved: BaseMessage, *, has_ended: bool) -> None:
         """Block the job if the message that began its turn stands for another request."""
-        if self._inputs is not None:
-            first = _seen.setdefault(self._call.steps, {}).setdefault(saved.id, self._inputs.stored)
-            self._inputs.check(saved.response_metadata.get(_INPUTS, first))
+        if self._inputs is None:
+            return
+        first = _seen.setdefault(self._call.steps, {}).setdefault(saved.id, self._inputs)
+        if has_ended and first is not self._inputs:
+            block("a second turn in a thread would get the first one's answer", "submit a job for each turn")
+        self._inputs.check(saved.response_metadata.get(_INPUTS, first.stored))
 
 
 class _Answer(RequestGuard):
     """What the user has seen of a turn. States replay the saved messages, and tokens run ahead of them."""
 
-    def __init__(self) -> None:
+    def __init__(self, earlier: frozenset[str]) -> None:
         super().__init__()
+        self._earlier = earlier
         self.is_paused = False
-        # The messages of the turn, in each graph that has the question. A tool's own agent doesn't have it.
+        # The messages of the turn, in each graph that shares them. A tool's own agent doesn't.
         self._messages: dict[tuple[str, ...], list[BaseMessage]] = {(): []}
-        # The ids of the messages that are shown completely, or are older than the turn.
+        # The ids of the messages that are shown completely.
         self._known: set[str | None] = set()
+        # Once the question is gone, these messages mark a subgraph as part of the chat.
+        self._shared: set[str] = set()
+        self._state_count = 0
+        # The text that each request has streamed, even if no state has it.
+        self._texts: dict[str | None, str] = {}
         self._partial: dict[str | None, str] = {}
         self._tool_results: list[BaseMessage] = []
         # The id of the message that each request streams, and those that have failed.
@@ -220,6 +228,14 @@ class _Answer(RequestGuard):
     def must_restart(self) -> bool:
         """Whether the job's reader has seen text that a fallback or a node's retry policy is replacing."""
         return not self._failed.isdisjoint(self._partial) and current_job(None) is not None
+
+    def is_replaced(self, shown: str) -> bool:
+        """At the end: whether the graph has saved another answer than it has shown, as a guardrail may."""
+        texts = [it.text for it in self._messages[()] if isinstance(it, AIMessage) and it.text]
+        # An attempt with one state has only replayed it.
+        if not texts or self._state_count < 2 or self.is_paused or current_job(None) is None:
+            return False
+        return texts[-1] not in self._texts.values() and shown != "".join(texts)
 
     def on_llm_new_token(self, token: Any, *, run_id: UUID, chunk: Any = None, **named: Any) -> None:
         """Note the message."""
@@ -257,80 +273,71 @@ class _Answer(RequestGuard):
         ):
             return ""
         self._partial[chunk.id] = self._partial.get(chunk.id, "") + chunk.text
+        self._texts[chunk.id] = self._partial[chunk.id]
         return str(chunk.text)
 
     def add_state(self, namespace: tuple[str, ...], state: Any) -> str:
         """The text of a state that the user hasn't seen."""
         self.is_paused |= isinstance(state, dict) and "__interrupt__" in state
-        messages = state.get("messages", []) if isinstance(state, dict) else getattr(state, "messages", [])
-        ids = [getattr(message, "id", None) or "" for message in messages]
-        questions = [index for index, name in enumerate(ids) if name.startswith(TURN)]
-        if not questions and namespace not in self._messages:
+        messages = messages_of(state)
+        questions = [it for it in question_indexes(messages) if messages[it].id not in self._earlier]
+        if questions:
+            messages = messages[questions[-1] :]
+        elif namespace in self._messages or not self._shared.isdisjoint(ids_of(messages)):
+            # The graph has removed the question, as a summary does.
+            messages = [it for it in messages if getattr(it, "id", None) not in self._earlier]
+            self._shared |= ids_of(messages)
+        else:
             return ""
-        self._known.update(ids[: max(questions, default=0)])
         text = ""
         for message in messages:
             if isinstance(message, AIMessage) and message.id not in self._known:
                 self._known.add(message.id)
-                # A node may copy the model's text into a new message.
-                shown = self._partial.pop(message.id, "")
-                text += "" if message.text in self._partial.values() else remainder(message.text, shown)
+                # A node may copy the model's text into a new message, and add to it.
+                copied = max((it for it in self._partial.values() if message.text.startswith(it)), default="")
+                text += remainder(message.text, self._partial.pop(message.id, copied))
         if not namespace:
             # The step is over, so whatever isn't in this state is not meant to be saved.
             self._messages, self._partial = {}, {}
-        self._messages[namespace] = messages[max(questions, default=0) :]
+            self._state_count += 1
+        self._messages[namespace] = messages
         return text
 
     def unsaved(self, saved: list[BaseMessage]) -> list[BaseMessage]:
         """The messages to add to a stopped turn: those of subgraphs, tool results and partial answers."""
         ids = {message.id for message in saved}
         nested = (it for namespace, messages in self._messages.items() if namespace for it in messages)
-        added = list({it.id: it for it in nested if it.id not in ids}.values())
-        added += _missing_results(saved + added, self._tool_results)
+        added = with_results(saved, {it.id: it for it in nested if it.id not in ids}.values())
+        added += missing_results(saved + added, self._tool_results)
         ids |= self._failed
         return added + [
             AIMessage(text, id=it) for it, text in self._partial.items() if text and it not in ids
         ]
 
 
-def _input(latest: Any, saved: Any, question: _Question) -> Any:
-    """`latest` includes the writes of an unfinished step. A new input drops them, and starts from `saved`."""
-    messages: list[BaseMessage] = saved.values.get("messages", [])
+async def _begin(thread: Thread, question: _Question, interrupt_id: str | None) -> tuple[Any, frozenset[str]]:
+    """The graph's input, and the ids of the messages that are older than the turn."""
+    _refuse_breakpoints(thread.graph)
+    split_tool_nodes(thread.graph)
+    latest = await thread.state()
+    start = await thread.start(latest)
+    turn = start.question and start.question.id
+    if interrupt_id is not None:
+        return await resume_input(thread, latest, turn, interrupt_id, question.content), start.earlier
+    # `latest` includes the writes of an unfinished step. A new input drops them, and starts from `saved`.
+    saved = await thread.state(latest.config) if latest.tasks else latest
     own = f"{TURN}{turn_key()}/"
-    questions = [index for index, message in enumerate(messages) if (message.id or "").startswith(TURN)]
-    start = next((index for index in questions if (messages[index].id or "").startswith(own)), None)
+    # A graph at its start has the input of a later turn.
+    if start.question and (turn or "").startswith(own) and START not in saved.next:
+        question.check(start.question, has_ended=not saved.next)
+        return None, start.earlier
+    messages = messages_of(saved.values)
+    added = await thread.unfinished(latest, messages)
     removed: list[BaseMessage] = []
-    if start is not None:
-        end = next((index for index in questions if index > start), len(messages))
-        # A graph at its start has the input of a later turn.
-        if end == len(messages) and "__start__" not in saved.next:
-            question.check(messages[start])
-            return None
-        # The job is retried after other turns, so its own turn moves to the end.
-        removed = [RemoveMessage(id=message.id or "") for message in messages[start:end]]
-        messages = messages[:start] + messages[end:]
-    results = _missing_results(messages, latest.values.get("messages", []))
-    return {"messages": [*removed, *results, question.message(f"{own}{uuid4().hex[:8]}")]}
-
-
-def _missing_results(messages: list[BaseMessage], latest: list[BaseMessage]) -> list[ToolMessage]:
-    """The results that the tool calls at the end of a chat lack. Calls that did finish keep their own."""
-    answered = set()
-    for message in reversed(messages):
-        if isinstance(message, ToolMessage):
-            answered.add(message.tool_call_id)
-        elif isinstance(message, AIMessage):
-            # Some providers number their calls anew in each turn, so older results do not count.
-            finished = {
-                it.tool_call_id: it for it in latest if isinstance(it, ToolMessage) and it not in messages
-            }
-            calls: list[Any] = [*message.tool_calls, *message.invalid_tool_calls]
-            return [
-                finished.get(call["id"])
-                or ToolMessage(INTERRUPTED, tool_call_id=call["id"], name=call["name"], status="error")
-                for call in calls
-                if call["id"] and call["id"] not in answered
-            ]
-        else:
-            break
-    return []
+    for first, end in pairwise([*question_indexes(messages), len(messages)]):
+        if messages[first].id.startswith(own):
+            # The job is retried after other turns, so its own turn moves to the end.
+            removed = [RemoveMessage(id=message.id) for message in messages[first:end]]
+            added = added if end < len(messages) else []
+    message = question.message(f"{own}{uuid4().hex[:8]}")
+    return {"messages": [*removed, *added, message]}, ids_of(messages + added)

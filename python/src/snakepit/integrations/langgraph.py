@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from snakepit._client._aio_client import AsyncClient
 from snakepit._client._client import Client
 from snakepit._client._scope import Steps
+from snakepit._values._known_secrets import hide
+from snakepit._values._redaction import redact_strictly
 from snakepit.errors import Invalid
 from snakepit.integrations._extras import needs_extra
 from snakepit.integrations._fenced import fence, in_this_call
@@ -36,6 +38,7 @@ from snakepit.integrations._checkpoints.records import Query
 from snakepit.integrations._checkpoints.serializer import Serializer
 from snakepit.integrations._checkpoints.threads import Threads, while_in_use
 from snakepit.integrations._memories import Memories
+from snakepit.integrations._run_inputs import is_secret_field
 from snakepit.integrations._turns import astream_turn, aturn_input, turn_input
 
 if TYPE_CHECKING:
@@ -298,7 +301,7 @@ class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
         store = records.prepare_checkpoint(
             Serializer(self.serde),
             checkpoint,
-            get_checkpoint_metadata(config, metadata),
+            _metadata(config, metadata),
             namespace=namespace,
             parent_id=get_checkpoint_id(config),
         )
@@ -380,6 +383,19 @@ class SnakepitStore(_Clients, BaseStore):
     async def abatch(self, ops: Iterable[Op]) -> list[Result]:
         """See `batch`."""
         return await self._run_async(self._memories.batch(ops))
+
+
+def _metadata(config: RunnableConfig, metadata: CheckpointMetadata) -> CheckpointMetadata:
+    """LangGraph copies every scalar of `configurable`, which is also how tools get a user's credentials."""
+    held = config.get("configurable", {})
+    return cast(
+        "CheckpointMetadata",
+        {
+            name: hide(redact_strictly(value)) if name in held and isinstance(value, str) else value
+            for name, value in get_checkpoint_metadata(config, metadata).items()
+            if name not in held or not is_secret_field(name, value)
+        },
+    )
 
 
 def _thread_and_namespace(config: RunnableConfig) -> tuple[str, str]:

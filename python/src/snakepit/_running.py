@@ -286,5 +286,7 @@ current: Final[ContextVar[Running | None]] = ContextVar("snakepit_call", default
 # In a workflow, at most one of these is set.
 workflow_body: Final[ContextVar[WorkflowBody | None]] = ContextVar("snakepit_workflow_body", default=None)
 workflow_step: Final[ContextVar[WorkflowStep | None]] = ContextVar("snakepit_workflow_step", default=None)
+# In an agent's tool call that isn't a step: the idempotency key of the enclosing step, if any, and its own.
+agent_call_key: Final[ContextVar[tuple[str | None, str] | None]] = ContextVar("snakepit_key", default=None)
 # One item for each adapter with workflows that this process serves.
 workflow_hosts: Final[set[object]] = set()

@@ -16,6 +16,7 @@ from snakepit import (
     AsyncSession,
     AsyncTransaction,
     RetryLater,
+    current_job,
     durable,
     errors,
     testing,
@@ -409,6 +410,22 @@ def test_law_4_a_sub_agent_pays_once(stage, mode, refusal):
     assert stage.provider.names == ["lead 0", "helper 0", "helper 1", "helper 1", "lead 1"]
     assert "Both are paid." in stage.provider.requests[-1].results[0]
     assert mode == "job" or stage.shown(job, mode) == ANSWER
+
+
+@every_mode
+def test_law_4_each_call_has_its_own_idempotency_key(stage, mode):
+    keys = []
+
+    async def pay(to: str) -> str:
+        """Pay somebody."""
+        keys.append(current_job().idempotency_key)
+        return f"paid {to}"
+
+    ann, bob = (("pay", {"to": it}) for it in ("ann", "bob"))
+    stage.build([ann, ann, bob], [ann], tools=[pay])
+    stage.provider.fail("lead 1", Refuse(429, {"Retry-After": "400"}))
+    assert stage.answer(stage.start(mode, advance_s=410)) == ANSWER
+    assert len(keys) == len(set(keys)) == 4
 
 
 # --- 5. An agent can do in a workflow what it does in a plain call ---

@@ -223,7 +223,7 @@ def delegating_tool(helper):
 @pytest.mark.parametrize("mode", ["in_workflow", "in_job", "turn"])
 def test_a_sub_agent_in_a_handwritten_tool_pays_once(shop, mode):
     lead = shop.agent("lead", [("delegate", {})], tools=[delegating_tool(shop.agent("helper", pay("ann")))])
-    shop.provider.fail("helper 1", BUSY)
+    shop.provider.fail("helper 1", Refuse(500))
     inline = []
 
     async def run():
@@ -383,6 +383,36 @@ def test_a_handoff_to_another_model_gets_the_input_that_the_first_has_refused(sh
         ask("My contract")
     assert ask("Check it") == ANSWER
     assert ["My contract" in it.text for it in shop.provider.requests] == [True, True, False, True]
+
+
+def test_a_call_that_the_model_repeats_after_its_failure_keeps_its_idempotency_key(shop):
+    keys = []
+
+    @agents.function_tool(name_override="pay")
+    def flaky(to: str) -> str:
+        keys.append(current_job().idempotency_key)
+        if len(keys) == 1:
+            raise ConnectionError
+        return f"paid {to}"
+
+    assert shop.chat(shop.agent("lead", *[pay("ann")] * 3, tools=[flaky]))("Go") == ANSWER
+    assert keys[0] == keys[1] != keys[2]
+
+
+def test_a_turn_does_not_send_reasoning_that_no_output_follows(shop):
+    @durable(serial=True)
+    async def turn(session: AsyncTransaction) -> AsyncIterator[str]:
+        history = SnakepitSession(session.id)
+        lone, followed = ({"type": "reasoning", "id": it, "summary": []} for it in ("rs_lone", "rs_followed"))
+        question, answer = ({"role": it, "content": "Hello"} for it in ("user", "assistant"))
+        await history.add_items([question, lone, question, followed, answer, question, lone])
+        async for text in stream_turn(shop.agent("lead"), history, "Go"):
+            yield text
+
+    shop.connect(turn)
+    shop.session.submit("turn").result()
+    sent = shop.provider.requests[-1].text
+    assert ("rs_lone" in sent, "rs_followed" in sent) == (False, True)
 
 
 def test_the_guardrails_of_a_continued_turn_see_its_question(shop):

@@ -6,7 +6,8 @@ import asyncio
 import dataclasses
 import itertools
 import json
-from collections.abc import AsyncGenerator, Iterable, Sequence
+import re
+from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import until_stopped
 from snakepit.errors import Invalid, SnakepitError
 from snakepit.integrations._approvals import pause
+from snakepit.integrations._call_keys import Failed, Requested, own_key
 from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
 from snakepit.integrations._openai_agents import skills, watcher
 from snakepit.integrations._openai_agents.runner import describe, judging_errors
@@ -26,6 +28,8 @@ from snakepit.integrations._unanswered import OMISSION, Abridger, Role, unanswer
 from snakepit.worker._jobs._steps import step
 
 _REJECTED: Final = "Tool execution was not approved."
+# The outputs of a call that was interrupted, or that has raised an exception or timed out.
+_FAILURE: Final = re.compile(rf"{INTERRUPTED}|An error occurred while running the tool|Tool '.*' timed out")
 
 
 async def stream_turn(
@@ -65,6 +69,7 @@ async def stream_turn(
         return
     settings = Settings(require_stream_end=require_stream_end, is_turn=True)
     run = Run(settings=settings, is_recorded=False, on_sub_agent=turn.keep_call)
+    run.own_key = lambda call_id: own_key(call_id, turn.calls())
     run.abridger = _Items(turn.items[0] if turn.items else question)
     if interrupt_id is not None:
         run.approved_id = await turn.decide(int(interrupt_id.rpartition("/")[2]), is_approved=content is True)
@@ -153,7 +158,7 @@ class _Turn:
 
     async def get_items(self, limit: int | None = None) -> list[Any]:
         """The history for the model, without the unanswered questions that a guardrail has blocked."""
-        items: list[Any] = await self._session.get_items(limit)
+        items = _without_lone_reasoning(await self._session.get_items(limit))
         roles: list[Role] = [*map(_role, items), None if self.items else "question"]
         if questions := [items[index] for index in unanswered(roles) if roles[index] == "question"]:
             blocked = await self._session._connection.run(self._session._blocked_questions())
@@ -217,6 +222,15 @@ class _Turn:
         await self.answer_calls((it for index, it in calls.items() if index not in kept), INTERRUPTED)
         self.round, self._round_start = [calls[index] for index in kept], min(kept, default=len(self.items))
         return self.round.copy()
+
+    def calls(self) -> Iterator[Requested | Failed]:
+        """The function calls so far, and their failures."""
+        known = set(map(_key, self.items[self._round_start :]))
+        for item in self.items + [it for it in self.round if _key(it) not in known]:
+            if item.get("type") == "function_call":
+                yield Requested(item["call_id"], item["name"], describe("", item["arguments"]))
+            elif isinstance(output := item.get("output"), str) and _FAILURE.match(output):
+                yield Failed(item.get("call_id", ""))
 
     def text(self) -> str:
         """The saved text of the answer."""
@@ -334,6 +348,15 @@ def _role(item: Any) -> Role:
 def _is_part_of_message(item: Any) -> bool:
     """Providers reject a reasoning item without the item that follows it."""
     return bool(item.get("role") == "assistant" or item.get("type") == "reasoning")
+
+
+def _without_lone_reasoning(items: list[Any]) -> list[Any]:
+    """A response can end after its reasoning, and providers then reject every request that has it."""
+    kept: list[Any] = []
+    for item in reversed(items):
+        if item.get("type") != "reasoning" or (kept and _role(kept[-1]) == "answer"):
+            kept.append(item)
+    return kept[::-1]
 
 
 def _content_field(item: Any) -> str:

@@ -1,7 +1,7 @@
 """Runs each call of a `ToolNode` as a LangGraph task, so that it has its own result and its own interrupts.
 
 LangGraph saves a node only as a whole. So a retry or a resumed interrupt would repeat the calls that had
-finished, and an approval could go to whichever call asks first.
+finished, and an approval could go to whichever call asks first. Each call also gets its own idempotency key.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from langchain_core.messages import AIMessage, ToolMessage
 from langchain_core.runnables import RunnableConfig
 from langgraph.config import get_config
 from langgraph.errors import GraphInterrupt
@@ -21,9 +22,11 @@ from langgraph.func import task
 from langgraph.pregel import Pregel
 
 from snakepit.errors import Refused
+from snakepit.integrations._call_keys import Failed, Requested, own_key
+from snakepit.integrations._graph_thread import messages_of, question_indexes
 
 # `wrap_tool_call` is public, but a task's identity is its position, and that hook runs in no fixed order.
-_PRIVATE: Final = ("_parse_input", "_combine_tool_outputs", "_func", "_afunc")
+_PRIVATE: Final = ("_parse_input", "_combine_tool_outputs", "_func", "_afunc", "_run_one", "_arun_one")
 _TASK: Final = "tool_call"
 
 
@@ -35,11 +38,39 @@ def split_tool_nodes(graph: Any) -> None:
         for subgraph in node.subgraphs:
             split_tool_nodes(subgraph)
         bound = _unwrap(node)
+        if tool_node and isinstance(bound, tool_node) and "_run_one" not in vars(bound):
+            _give_keys(bound)
         if type(bound) is tool_node and not isinstance(getattr(bound.func, "__self__", None), _Split):
             split = _Split(bound)
             bound.func, bound.afunc = split.run, split.run_async
             for agent in _graphs_in_tools(bound):
                 split_tool_nodes(agent)
+
+
+def _give_keys(node: Any) -> None:
+    if missing := [name for name in _PRIVATE if not hasattr(node, name)]:
+        problem = f"this version of LangGraph has no ToolNode.{missing[0]}"
+        raise Refused(problem, hint="upgrade Snakepit, or install an earlier langgraph-prebuilt")
+    run, run_async = node._run_one, node._arun_one
+
+    def run_one(call: Any, shape: str, runtime: Any) -> Any:
+        with own_key(call["id"], _calls_in(runtime)):
+            return run(call, shape, runtime)
+
+    async def run_one_async(call: Any, shape: str, runtime: Any) -> Any:
+        with own_key(call["id"], _calls_in(runtime)):
+            return await run_async(call, shape, runtime)
+
+    node._run_one, node._arun_one = run_one, run_one_async
+
+
+def _calls_in(runtime: Any) -> Iterator[Requested | Failed]:
+    messages = messages_of(getattr(runtime, "state", None))
+    for message in messages[max(question_indexes(messages), default=0) :]:
+        if isinstance(message, AIMessage):
+            yield from (Requested(it["id"] or "", it["name"], it["args"]) for it in message.tool_calls)
+        elif isinstance(message, ToolMessage) and message.status == "error":
+            yield Failed(message.tool_call_id)
 
 
 def _unwrap(node: Any) -> Any:
@@ -62,9 +93,6 @@ class _Split:
     """The functions of a wrapped node."""
 
     def __init__(self, node: Any) -> None:
-        if missing := [name for name in _PRIVATE if not hasattr(node, name)]:
-            problem = f"this version of LangGraph has no ToolNode.{missing[0]}"
-            raise Refused(problem, hint="upgrade Snakepit, or install an earlier langgraph-prebuilt")
         self._node = node
 
     def run(self, state: Any, config: RunnableConfig, **options: Any) -> Any:

@@ -75,7 +75,7 @@ async def _invoke(tool: Any, context: Any, arguments: str) -> Any:
     call = Call(run, context.tool_call_id, not is_agent or bool(run.parent and run.parent.has_effects))
 
     async def invoke() -> Any:
-        with setting(current_call, call):
+        with setting(current_call, call), run.own_key(call.id):
             result = await _resolve(tool.on_invoke_tool(context, arguments))
         if call.failure is not None:
             raise call.failure

@@ -15,7 +15,7 @@ from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
 from snakepit._client._workflow_transport import WorkflowTransport
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
-from snakepit._running import StopRequest, Stream, current, workflow_step
+from snakepit._running import StopRequest, Stream, agent_call_key, current, workflow_step
 from snakepit._signals import SignalWait
 from snakepit._transport import _trace_context
 from snakepit._transport._methods import AsyncTransport, Metadata, Method, Transport
@@ -175,7 +175,11 @@ class Invocation:
         return workflow_step.get() is not None or any(enclosing_steps())
 
     def step_idempotency_key(self, *, is_read: bool = False) -> str | None:
-        """The key of the step that the calling code is part of, if that has its own. Only for jobs."""
+        """The key of the calling step or agent's tool call, if that has its own. Only for jobs."""
+        key, call = self._step_key(is_read=is_read), agent_call_key.get()
+        return call[1] if call is not None and call[0] == key else key
+
+    def _step_key(self, *, is_read: bool) -> str | None:
         if (step := workflow_step.get()) is not None:
             return _nested_calls.idempotency_key(step, self.steps.trail, is_read=is_read)
         key = self.steps.idempotency_key()

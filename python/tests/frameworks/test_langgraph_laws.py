@@ -1,5 +1,6 @@
 """What only LangGraph needs for the laws in `test_framework_laws.py`."""
 
+import asyncio
 import contextlib
 import json
 import threading
@@ -12,17 +13,18 @@ import httpx
 import pytest
 from google.genai.errors import APIError
 from langchain.agents import create_agent
-from langchain.agents.middleware import ModelFallbackMiddleware, before_model
+from langchain.agents.middleware import ModelFallbackMiddleware, ToolRetryMiddleware, before_model
 from langchain_core.caches import InMemoryCache
 from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.language_models import ParrotFakeChatModel
-from langchain_core.messages import AIMessage, HumanMessage, RemoveMessage
+from langchain_core.messages import AIMessage, AIMessageChunk, HumanMessage, RemoveMessage
+from langchain_core.outputs import ChatGenerationChunk
 from langchain_core.prompts import ChatPromptTemplate
 from langchain_core.runnables import ConfigurableField
 from langchain_core.tools import tool as as_tool
 from langgraph.func import task
 from langgraph.graph import START, MessagesState, StateGraph
-from langgraph.types import RetryPolicy, interrupt
+from langgraph.types import RetryPolicy, Send, interrupt
 from openai import LengthFinishReasonError, RateLimitError
 from pydantic import BaseModel, ValidationError
 
@@ -32,6 +34,7 @@ from snakepit import (
     JobOptions,
     RetryLater,
     Session,
+    current_job,
     durable,
     errors,
     step,
@@ -266,6 +269,28 @@ def test_the_text_is_the_answer_that_the_graph_saves(provider, edit):
         assert (job.result(), "".join(job.stream())) == (saved, saved)
         assert job.status().attempt == (1 if edit == "extend" else 2)
     assert provider.names == ["lead 0"]
+
+
+@pytest.mark.parametrize("are_drafts", [False, True])
+def test_parallel_requests_do_not_mix_their_words(are_drafts):
+    class Slow(ParrotFakeChatModel):
+        async def _astream(self, messages, *_, **__):
+            for number in range(3):
+                await barrier.wait()
+                yield ChatGenerationChunk(message=AIMessageChunk(f"{messages[0].text}{number} "))
+
+    async def expert(name):
+        answer = await Slow().ainvoke(name)
+        return {"messages": [] if are_drafts else [answer]}
+
+    barrier, builder = asyncio.Barrier(2), StateGraph(MessagesState).add_node(expert)
+    builder.add_conditional_edges(START, lambda _: [Send("expert", it) for it in "ab"])
+    builder.add_node("report", lambda _: {"messages": [AIMessage("Done")]}).add_edge("expert", "report")
+    with serving(builder.compile(SnakepitSaver())) as (_, session):
+        job = session.submit("turn", content="Go")
+        expected = ["Done"] if are_drafts else ["a0 a1 a2 b0 b1 b2 Done", "b0 b1 b2 a0 a1 a2 Done"]
+        assert job.result() in expected
+        assert job.status().attempt == 1 + are_drafts
 
 
 def test_a_cut_stream_is_not_cached(provider):
@@ -635,6 +660,30 @@ def test_the_next_turn_sees_the_finished_calls_of_a_failed_one(provider, tool, d
     sent = json.loads(provider.requests[-1].text)["messages"]
     assert [it["role"][0] for it in sent] == list("uatattu")
     assert [it["content"] for it in sent if it["role"] == "tool"] == ["paid ann", "paid bob", INTERRUPTED]
+
+
+@sync_and_async
+@pytest.mark.parametrize("is_retried_by", ["job", "model"])
+def test_a_failed_call_keeps_its_idempotency_key(provider, tool, is_retried_by):
+    keys = []
+
+    def pay(to: str) -> str:
+        """Pay somebody."""
+        keys.append(current_job().idempotency_key)
+        if len(keys) == 1:
+            raise ConnectionError
+        return f"paid {to}"
+
+    provider.scripts["lead"] = [[("pay", {"to": "ann"})]] * 3
+    middleware = [ToolRetryMiddleware(max_retries=0)] if is_retried_by == "model" else []
+    model = chat_model("chat", provider.url)
+    graph = create_agent(model, [pay], middleware=middleware, checkpointer=SnakepitSaver())
+    with serving(graph, retries=1) as (client, session):
+        job = session.submit(tool, content="Go")
+        client.run_jobs(advance_s=10)
+        job.result()
+    assert keys[0] == keys[1]
+    assert len(set(keys)) == len(keys) - 1
 
 
 def test_checkpoints_have_no_credentials_of_the_configuration(provider):

@@ -217,6 +217,9 @@ class _Answer(RequestGuard):
         # Once the question is gone, these messages mark a subgraph as part of the chat.
         self._shared: set[str] = set()
         self._state_count = 0
+        # Parallel requests would mix their words, so only one is live. The others appear once they are saved.
+        self._live: str | None = None
+        self._held: set[str | None] = set()
         # The text that each request has streamed, even if no state has it.
         self._texts: dict[str | None, str] = {}
         self._partial: dict[str | None, str] = {}
@@ -235,6 +238,9 @@ class _Answer(RequestGuard):
         # An attempt with one state has only replayed it.
         if not texts or self._state_count < 2 or self.is_paused or current_job(None) is None:
             return False
+        if self._held:
+            # One of several parallel drafts means nothing by itself, whereas answers may come in any order.
+            return len(shown) != sum(map(len, texts))
         return texts[-1] not in self._texts.values() and shown != "".join(texts)
 
     def on_llm_new_token(self, token: Any, *, run_id: UUID, chunk: Any = None, **named: Any) -> None:
@@ -270,8 +276,15 @@ class _Answer(RequestGuard):
             or namespace not in self._messages
             or chunk.id in self._known
             or chunk.id in self._failed
+            or chunk.id in self._held
         ):
             return ""
+        if self._live not in (None, chunk.id) and self._live not in self._failed:
+            if chunk.text:
+                self._held.add(chunk.id)
+            return ""
+        if chunk.text or chunk.id == self._live:
+            self._live = None if chunk.chunk_position == "last" else chunk.id
         self._partial[chunk.id] = self._partial.get(chunk.id, "") + chunk.text
         self._texts[chunk.id] = self._partial[chunk.id]
         return str(chunk.text)
@@ -289,8 +302,10 @@ class _Answer(RequestGuard):
             self._shared |= ids_of(messages)
         else:
             return ""
+        if not namespace or self._live in ids_of(messages):
+            self._live = None
         text = ""
-        for message in messages:
+        for message in () if self._live else messages:
             if isinstance(message, AIMessage) and message.id not in self._known:
                 self._known.add(message.id)
                 # A node may copy the model's text into a new message, and add to it.

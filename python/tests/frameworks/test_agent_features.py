@@ -236,7 +236,7 @@ def outcome(tool, function):
     """The result of a job, its effects, and what its unit test reports."""
     world = World()
     world.fail("first 0", refusal(429))
-    world.fail("clerk 2", refusal(429))
+    world.fail("clerk 2", refusal(429, 400))
 
     @durable
     async def as_job() -> str:
@@ -260,7 +260,9 @@ def outcome(tool, function):
     with warnings.catch_warnings(record=True) as shown, world.stage(as_job, as_workflow) as stage:
         warnings.simplefilter("always", RuntimeWarning)
         try:
-            result, report = stage.result(stage.submit(tool)), ""
+            job = stage.submit(tool)
+            stage.client.run_jobs(advance_s=401)
+            result, report = stage.result(job), ""
         except (errors.Refused, errors.ToolError) as error:
             result, report = None, "".join(traceback.format_exception_only(error))
     report += " ".join(str(it.message) for it in shown if it.category is RuntimeWarning)
@@ -307,7 +309,7 @@ def test_a_sub_agent_with_tools_blocks_a_workflow_until_its_tool_is_marked():
 
 def test_a_tool_that_an_earlier_release_has_begun_finishes_as_a_step(monkeypatch):
     world = World()
-    world.fail("clerk 0", refusal(429, 60))
+    world.fail("clerk 0", refusal(429, 400))
 
     @workflow
     async def run() -> None:
@@ -318,6 +320,6 @@ def test_a_tool_that_an_earlier_release_has_begun_finishes_as_a_step(monkeypatch
             earlier.setattr(runs, "_FOLLOWS_SUB_AGENTS", "absent")
             earlier.setattr(runs, "follows_sub_agents", lambda: False)
             job = stage.suspended(stage.submit("run"))
-        stage.client.run_jobs(advance_s=61)
+        stage.client.run_jobs(advance_s=401)
         stage.result(job)
         assert world.journal(job) == ["model", "tool delegate", "model"]

@@ -32,7 +32,7 @@ from snakepit.integrations._result_parts import Parts
 from snakepit.integrations._run_inputs import RunInputs
 from snakepit.integrations.pydantic_ai import SnakepitSteps
 from tests.frameworks import input_tools
-from tests.frameworks.agent_stage import DELEGATES, World, refusal
+from tests.frameworks.agent_stage import DELEGATES, World, refusal, send
 from tests.frameworks.common import text_of
 from tests.jobs.nodes import running
 from tests.support.real_nodes import needs_nodes
@@ -257,6 +257,27 @@ def test_a_sub_agent_inherits_the_ignored_parts(tool):
         stage.result(job)
     assert next(request_ids) > 1
     assert world.events.count("clerk 0") == 1
+
+
+def test_a_retry_replaces_only_the_response_on_which_its_run_has_failed():
+    world, verdicts = World(), [True, False, False, False]
+    lead = world.agent("lead", send("ann"), retries=1)
+
+    @lead.output_validator
+    def check(output: str) -> str:
+        if not verdicts.pop():
+            raise ai.ModelRetry("Once more")
+        return output
+
+    @durable(retries=3)
+    async def run() -> None:
+        await lead.run("Go")
+
+    with testing.connect([run]) as client:
+        job = client.submit("run")
+        client.run_jobs(advance_s=60)
+        job.result()
+    assert world.events == ["lead 0", "send ann", "lead 1", *["lead 2"] * 3]
 
 
 def test_a_sub_agent_compares_the_deps_that_its_tool_has_changed():

@@ -7,13 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, Final, TypedDict, cast
+from typing import Any, Final, NoReturn, TypedDict, cast
 
 import pydantic_ai as ai
 
+from snakepit._client._scope import Steps
+from snakepit._proto.session_v1_pb2 import StepResult
 from snakepit._running import current, has_safe_defaults
+from snakepit._values import _encoding
+from snakepit.errors import SnakepitError
 from snakepit.integrations._agent_steps import setting
 from snakepit.integrations._pydantic_ai import results
 from snakepit.integrations._pydantic_ai.effects import Effects, Ledger
@@ -30,9 +35,11 @@ from snakepit.integrations._pydantic_ai.run import (
 )
 from snakepit.integrations._result_parts import run_in_parts
 from snakepit.worker._calls._step_runs import StepRuns, mark_tool, repeat_effect
+from snakepit.worker._calls._stored_steps import StoredSteps
 from snakepit.worker._jobs._steps import step
 
 _POLL_S: Final = 0.001
+_REJECTED: Final = "model response rejected"
 
 
 class Decision(TypedDict):
@@ -95,13 +102,15 @@ class JobRun(Run):
         self.is_response_live = False
         # Steps of its own would change the keys inside a sub-agent that an earlier release has begun.
         self._follows_sub_agents = True
+        # The key that would mark the latest response as rejected, unless a tool has run for it.
+        self._rejection: bytes | None = None
 
     async def wrap_model_request(self, ctx: ai.RunContext[Any], *, request_context: Any, handler: Any) -> Any:
         """Run a model request as a step."""
         self.begin_request(ctx)
         self._ledger.settle()
         self._decided.clear()
-        self.is_response_live = False
+        self.is_response_live, self._rejection = False, None
 
         async def request(_position: object) -> Any:
             self.is_response_live = True
@@ -120,13 +129,28 @@ class JobRun(Run):
         # The ids of the previous calls keep concurrent runs with the same prompt apart.
         previous = last_response(ctx)
         calls = [call.tool_call_id for call in previous.tool_calls] if previous and ctx.run_step > 1 else []
-        [stored] = await run_in_parts(request, "model", [*position_of(ctx), calls])
+        position = [*position_of(ctx), calls]
+        while True:
+            [stored] = await run_in_parts(request, "model", position)
+            identity = [_REJECTED, ctx.run_step, len(position), stored["timestamp"]]
+            self._rejection = hashlib.sha256(json.dumps(identity).encode()).digest()
+            if self.is_response_live or await _send(_stored_steps().get(self._rejection)) is None:
+                break
+            position = [*position, _REJECTED]
         self._has_unrecorded_output = "effects" not in stored
         self._follows_sub_agents = "inputs" in stored
         response = self.load_response(stored, has_run=self.is_response_live)
         if not self.is_response_live:
             self._ledger.replay(ctx, "model", stored.get("effects", {}))
         return response
+
+    async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:
+        """Let a retry ask the model again if the run fails on its response, as it would in every replay."""
+        if isinstance(error, ai.UnexpectedModelBehavior) and self._rejection is not None:
+            result = StepResult(value=_encoding.encode(None)[0])
+            with contextlib.suppress(SnakepitError):
+                await _send(_stored_steps().put(self._rejection, _REJECTED, result))
+        await super().on_run_error(ctx, error=error)
 
     async def before_node_run(self, ctx: ai.RunContext[Any], *, node: Any) -> Any:  # noqa: ARG002
         """Record the decisions that a run is resumed with."""
@@ -143,6 +167,7 @@ class JobRun(Run):
         self, ctx: ai.RunContext[Any], *, call: ai.ToolCallPart, tool_def: Any, args: Any, handler: Any
     ) -> Any:
         """Run a tool call as a step."""
+        self._rejection = None
         if ctx.tool_call_approved and call.tool_call_id not in self._decided:
             # A handler has approved the call during the run.
             await record_decision(last_response(ctx), call, ai.ToolApproved(), None)
@@ -237,6 +262,16 @@ class JobRun(Run):
 
 class _UnstorableError(Exception):
     """Leaves a step without storing it."""
+
+
+def _stored_steps() -> StoredSteps:
+    runs: StepRuns = cast("Any", current.get()).steps
+    return runs.stored
+
+
+async def _send(requests: Steps[Any]) -> Any:
+    call: Any = current.get()
+    return await call.callbacks.async_session(call)._sender.run(requests)
 
 
 def _deliver(call: Call, outcome: str, value: Any) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
-from typing import Any
+from typing import Any, cast
 
 from snakepit._client._aio_session import AsyncSession
 from snakepit._client._ops.variables import NO_DEFAULT
@@ -44,7 +44,7 @@ async def run_turn(
     As with any `submit`, a replay with another `content` or other `arguments` blocks the workflow.
     """
     require_workflow("run_turn")
-    if not callable(tool) or not is_atomic(tool):
+    if not callable(cast("object", tool)) or not is_atomic(tool):
         # The result of any other generator is only its last token.
         hint = "make it serial, and give it the parameter `session: AsyncTransaction`"
         raise mark_final(Invalid("run_turn needs the function of an atomic tool", hint=hint))

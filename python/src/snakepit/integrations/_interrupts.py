@@ -35,8 +35,8 @@ async def resume_input(thread: Thread, state: Any, turn: str | None, interrupt_i
     async def resume_async(interrupt_id: str) -> Any:
         return resume(interrupt_id)
 
-    first = step(resume_async if thread.is_async else resume, name="resume", each_call=True)(interrupt_id)
-    first = await first if thread.is_async else first
+    record = step(resume_async if thread.is_async else resume, name="resume", each_call=True)
+    first: Any = await record(interrupt_id) if thread.is_async else record(interrupt_id)
     # Open jobs may have stored only the counts.
     first = {"turn": turn, "counts": first} if isinstance(first, list) else first
     if first["turn"] != turn:

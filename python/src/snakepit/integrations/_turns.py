@@ -336,7 +336,7 @@ async def _begin(thread: Thread, question: _Question, interrupt_id: str | None) 
     split_tool_nodes(thread.graph)
     latest = await thread.state()
     start = await thread.start(latest)
-    turn = start.question and start.question.id
+    turn = start.question.id if start.question else None
     if interrupt_id is not None:
         return await resume_input(thread, latest, turn, interrupt_id, question.content), start.earlier
     # `latest` includes the writes of an unfinished step. A new input drops them, and starts from `saved`.

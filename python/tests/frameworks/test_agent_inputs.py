@@ -27,10 +27,10 @@ from langchain_core.documents import Document
 from pydantic import BaseModel, Field, SecretStr
 from pydantic_ai.models.wrapper import WrapperModel
 
-from snakepit import RetryLater, current_job, durable, errors, step, testing, workflow
+from snakepit import AsyncTransaction, RetryLater, current_job, durable, errors, step, testing, workflow
 from snakepit.integrations._result_parts import Parts
 from snakepit.integrations._run_inputs import RunInputs
-from snakepit.integrations.pydantic_ai import SnakepitSteps
+from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn
 from tests.frameworks import input_tools
 from tests.frameworks.agent_stage import DELEGATES, World, refusal, send
 from tests.frameworks.common import text_of
@@ -259,25 +259,35 @@ def test_a_sub_agent_inherits_the_ignored_parts(tool):
     assert world.events.count("clerk 0") == 1
 
 
-def test_a_retry_replaces_only_the_response_on_which_its_run_has_failed():
+def test_a_retry_asks_again_only_for_the_response_on_which_its_turn_has_failed():
     world, verdicts = World(), [True, False, False, False]
-    lead = world.agent("lead", send("ann"), retries=1)
+    lead, judge = (
+        world.agent("lead", send("ann"), retries=1),
+        world.agent("judge", retries=0, output_type=int),
+    )
 
     @lead.output_validator
-    def check(output: str) -> str:
-        if not verdicts.pop():
+    def check(ctx: ai.RunContext, output: str) -> str:
+        if not ctx.partial_output and not verdicts.pop():
             raise ai.ModelRetry("Once more")
         return output
 
-    @durable(retries=3)
-    async def run() -> None:
-        await lead.run("Go")
+    @durable(serial=True)
+    async def chat(session: AsyncTransaction) -> None:
+        with pytest.raises(ai.UnexpectedModelBehavior):
+            await judge.run("Score")
+        question = {"id": "1", "role": "user", "parts": [{"type": "text", "text": "Go"}]}
+        async for _ in chat_turn(lead, session, {"messages": [question]}):
+            pass
 
-    with testing.connect([run]) as client:
-        job = client.submit("run")
-        client.run_jobs(advance_s=60)
+    with testing.connect([chat]) as client:
+        job = client.create_session("chat").submit("chat")
+        for _ in range(2):
+            with pytest.raises(errors.ToolError, match="retries"):
+                job.result()
+            job.retry(force=True)
         job.result()
-    assert world.events == ["lead 0", "send ann", "lead 1", *["lead 2"] * 3]
+    assert world.events == ["judge 0", "lead 0", "send ann", "lead 1", *["lead 2"] * 3]
 
 
 def test_a_sub_agent_compares_the_deps_that_its_tool_has_changed():

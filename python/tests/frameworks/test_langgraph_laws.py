@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import re
 import threading
 import uuid
 from collections.abc import AsyncIterator
@@ -249,25 +250,25 @@ def test_text_that_the_graph_replaces_is_shown_once(provider, remedy):
     assert provider.names == ["lead 0"] * 2
 
 
-@pytest.mark.parametrize("edit", ["replace", "remove", "discard", "extend"])
-def test_the_text_is_the_answer_that_the_graph_saves(provider, edit):
+@pytest.mark.parametrize("edit", ["replace", "remove", "discard", "extend", "footer"])
+def test_the_result_is_the_answer_that_the_graph_saves(provider, edit):
     model = chat_model("chat", provider.url)
-    saved = f"{ANSWER} Ask a doctor." if edit == "extend" else "Ask a doctor."
+    saved = f"{ANSWER} Ask a doctor." if edit in ("extend", "footer") else "Ask a doctor."
 
     async def ask(state):
         answer = await model.ainvoke(state["messages"])
-        return {"messages": [answer if edit in ("replace", "remove") else AIMessage(saved)]}
+        return {"messages": [AIMessage(saved) if edit in ("discard", "extend") else answer]}
 
     def guard(state):
         name = state["messages"][-1].id
         edits = {"replace": [AIMessage(saved, id=name)], "remove": [RemoveMessage(id=name), AIMessage(saved)]}
-        return {"messages": edits.get(edit, [])}
+        return {"messages": edits.get("replace" if edit == "footer" else edit, [])}
 
     builder = StateGraph(MessagesState).add_sequence([ask, guard]).add_edge(START, "ask")
     with serving(builder.compile(SnakepitSaver())) as (_, session):
         job = session.submit("turn", content="Go")
-        assert (job.result(), "".join(job.stream())) == (saved, saved)
-        assert job.status().attempt == (1 if edit == "extend" else 2)
+        assert job.result() == saved
+        assert "".join(job.stream()) == ANSWER + saved.removeprefix(ANSWER)
     assert provider.names == ["lead 0"]
 
 
@@ -288,9 +289,8 @@ def test_parallel_requests_do_not_mix_their_words(are_drafts):
     builder.add_node("report", lambda _: {"messages": [AIMessage("Done")]}).add_edge("expert", "report")
     with serving(builder.compile(SnakepitSaver())) as (_, session):
         job = session.submit("turn", content="Go")
-        expected = ["Done"] if are_drafts else ["a0 a1 a2 b0 b1 b2 Done", "b0 b1 b2 a0 a1 a2 Done"]
-        assert job.result() in expected
-        assert job.status().attempt == 1 + are_drafts
+        assert job.result() == ("Done" if are_drafts else "a0 a1 a2 b0 b1 b2 Done")
+        assert re.fullmatch("(a0 a1 a2 |b0 b1 b2 )+Done", "".join(job.stream()))
 
 
 def test_a_cut_stream_is_not_cached(provider):
@@ -660,6 +660,39 @@ def test_the_next_turn_sees_the_finished_calls_of_a_failed_one(provider, tool, d
     sent = json.loads(provider.requests[-1].text)["messages"]
     assert [it["role"][0] for it in sent] == list("uatattu")
     assert [it["content"] for it in sent if it["role"] == "tool"] == ["paid ann", "paid bob", INTERRUPTED]
+
+
+def test_the_prompts_of_a_failed_subgraph_stay_out_of_the_chat(provider):
+    inner = react(chat_model("chat", provider.url), []).compile()
+
+    async def agent(state):
+        prompt = [("system", "Private"), *state["messages"], ("user", "Private")]
+        return {"messages": (await inner.ainvoke({"messages": prompt}))["messages"][-1:]}
+
+    provider.fail("lead 0", Refuse(401))
+    graph = StateGraph(MessagesState).add_node(agent).add_edge(START, "agent").compile(SnakepitSaver())
+    with serving(graph) as (_, session):
+        with pytest.raises(errors.ToolError):
+            session.submit("turn", content="Go").result()
+        session.submit("turn", content="Again").result()
+    assert provider.requests[-1].text.count("Private") == 2
+
+
+def test_equal_calls_in_parallel_branches_have_their_own_idempotency_keys(provider):
+    keys = []
+
+    def pay() -> None:
+        """Pay the fee."""
+        keys.append(current_job().idempotency_key)
+
+    provider.scripts["lead"] = [[("pay", {})]]
+    builder = StateGraph(MessagesState).add_node(
+        "agent", create_agent(chat_model("chat", provider.url), [pay])
+    )
+    builder.add_conditional_edges(START, lambda state: [Send("agent", state)] * 2)
+    with serving(builder.compile(SnakepitSaver())) as (_, session):
+        session.submit("turn", content="Go").result()
+    assert len(set(keys)) == 2
 
 
 @sync_and_async

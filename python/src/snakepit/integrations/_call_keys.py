@@ -1,15 +1,14 @@
 """Gives a tool call of a chat turn its own idempotency key, although that call isn't a step.
 
-The key can't depend on the call's id, because a model repeats an interrupted or failed call with a new one.
-So it depends on the tool, the arguments, and the number of equal calls in the turn that haven't failed.
+A model repeats an interrupted or failed call with a new id, so such a call takes over the earlier one's key.
 """
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
-import itertools
 import json
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
@@ -19,11 +18,16 @@ from snakepit.integrations._agent_steps import setting
 
 
 class Requested(NamedTuple):
-    """The model has asked for a call."""
+    """The model has asked for a call.
+
+    `origin` identifies it if it is saved before it runs. Otherwise its number among equal calls does, because
+    a retry may get it from the model again.
+    """
 
     id: str
     tool: str
     arguments: Any
+    origin: str = ""
 
 
 class Failed(NamedTuple):
@@ -47,15 +51,18 @@ def own_key(call_id: str, turn: Iterable[Requested | Failed]) -> Iterator[None]:
 
 
 def _identify(call_id: str, turn: Iterable[Requested | Failed]) -> str:
-    # Some providers reuse ids, so the latest call counts.
-    identities: dict[str, str] = {}
-    taken: set[str] = set()
+    # The request and the identity of each call. Some providers reuse ids, so the latest call counts.
+    calls: dict[str, tuple[str, str]] = {}
+    failed: defaultdict[str, list[str]] = defaultdict(list)
+    counts: Counter[str] = Counter()
     for event in turn:
-        if isinstance(event, Failed):
-            taken.discard(identities.get(event.id, ""))
-            continue
-        text = json.dumps([event.tool, event.arguments], sort_keys=True, default=repr)
-        identities[event.id] = next(it for n in itertools.count() if (it := f"{text} {n}") not in taken)
-        taken.add(identities[event.id])
+        if isinstance(event, Requested):
+            request = json.dumps([event.tool, event.arguments], sort_keys=True, default=repr)
+            counts[request] += 1
+            own = f"{request} {event.origin or counts[request]}"
+            calls[event.id] = request, failed[request].pop(0) if failed[request] else own
+        elif event.id in calls:
+            request, identity = calls[event.id]
+            failed[request].append(identity)
     # A graph may keep its messages elsewhere.
-    return identities.get(call_id, call_id)
+    return calls[call_id][1] if call_id in calls else call_id

@@ -64,8 +64,10 @@ class Thread:
             nested = await self.state(task.state)
             messages, known = messages_of(nested.values), ids_of(saved + added)
             # A tool's own agent doesn't share the chat's messages.
-            if not ids_of(messages).isdisjoint(ids_of(saved)):
-                added += with_results(saved + added, (it for it in messages if ids_of([it]) - known))
+            if shared := [index for index, it in enumerate(messages) if ids_of([it]) & known]:
+                # Its prompts and summaries are its own.
+                later = (it for it in messages[shared[-1] + 1 :] if isinstance(it, AIMessage | ToolMessage))
+                added += with_results(saved + added, later)
                 added += await self.unfinished(nested, saved + added)
         results = messages_of(state.values)
         if state.tasks and missing_results(saved + added, results):

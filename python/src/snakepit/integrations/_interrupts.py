@@ -23,7 +23,7 @@ from snakepit.worker._jobs._steps import step
 async def resume_input(thread: Thread, state: Any, turn: str | None, interrupt_id: str, answer: Any) -> Any:
     """The input that answers an interrupt, or None if an earlier attempt has answered it.
 
-    `turn` is the id of the latest question.
+    `turn` is the id of the latest question, if the thread still has one.
     """
     counts = _count_answers(await thread.current_checkpoints(state), interrupt_id)
 
@@ -39,7 +39,7 @@ async def resume_input(thread: Thread, state: Any, turn: str | None, interrupt_i
     first: Any = await record(interrupt_id) if thread.is_async else record(interrupt_id)
     # Open jobs may have stored only the counts.
     first = {"turn": turn, "counts": first} if isinstance(first, list) else first
-    if first["turn"] != turn:
+    if turn not in (None, first["turn"]):
         _refuse()
     return Command(resume={interrupt_id: answer}) if counts == first["counts"] else None
 

@@ -68,7 +68,8 @@ def _calls_in(runtime: Any) -> Iterator[Requested | Failed]:
     messages = messages_of(getattr(runtime, "state", None))
     for message in messages[max(question_indexes(messages), default=0) :]:
         if isinstance(message, AIMessage):
-            yield from (Requested(it["id"] or "", it["name"], it["args"]) for it in message.tool_calls)
+            for call in message.tool_calls:
+                yield Requested(call["id"] or "", call["name"], call["args"], f"{message.id} {call['id']}")
         elif isinstance(message, ToolMessage) and message.status == "error":
             yield Failed(message.tool_call_id)
 

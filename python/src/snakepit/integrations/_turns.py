@@ -6,7 +6,7 @@ import gc
 from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, cast
 from uuid import UUID, uuid4
 from weakref import WeakKeyDictionary
 
@@ -103,7 +103,8 @@ async def astream_turn(
     """Answer a user's message or resume an interrupt, as with `turn_input`, and yield the text of the answer.
 
     A later attempt, or a job that resumes an interrupt, yields the turn's checkpointed text first. After
-    `Job.stop`, the stream ends and the partial answer is saved. `options` go to `graph.astream`.
+    `Job.stop`, the stream ends and the partial answer is saved. `options` go to `graph.astream`. The result of
+    an atomic tool has only the text that the graph has saved, even if its models have streamed another.
 
     If the graph pauses at an `interrupt()`, the job's result is not its text, but
     ``{"text": …, "interrupts": [{"id": …, "value": …}]}``. A caller that passes the tool's function
@@ -143,12 +144,18 @@ async def astream_turn(
         await graph.abulk_update_state(config, [[(update, START, None)], [(None, END, None)]])
         if not question and (text := answer.add_state((), state)):
             yield text
-    elif answer.must_restart() or answer.is_replaced("".join(shown)):
+    elif answer.must_restart():
         # Only a new attempt resets the stream. It replays the saved text, and repeats no request.
         raise RetryLater(0)
     elif answer.is_paused and (interrupts := (await graph.aget_state(config)).interrupts):
         values = {it.id: to_jsonable_python(it.value, bytes_mode="base64", fallback=str) for it in interrupts}
         pause("".join(shown), values.items())
+    elif (texts := answer.saved_texts()) and (text := "".join(shown)) != (saved := "".join(texts)):
+        # The graph has edited its answer, as a guardrail does, or has streamed calls that it doesn't save.
+        if unseen := remainder(saved, text) or ("" if texts[-1] in text else texts[-1]):
+            yield unseen
+        if current_job(None) is not None:
+            cast("Any", current.get()).corrected_text = text + unseen, saved
 
 
 def _refuse_breakpoints(graph: Any) -> None:
@@ -216,12 +223,9 @@ class _Answer(RequestGuard):
         self._known: set[str | None] = set()
         # Once the question is gone, these messages mark a subgraph as part of the chat.
         self._shared: set[str] = set()
-        self._state_count = 0
         # Parallel requests would mix their words, so only one is live. The others appear once they are saved.
         self._live: str | None = None
         self._held: set[str | None] = set()
-        # The text that each request has streamed, even if no state has it.
-        self._texts: dict[str | None, str] = {}
         self._partial: dict[str | None, str] = {}
         self._tool_results: list[BaseMessage] = []
         # The id of the message that each request streams, and those that have failed.
@@ -232,16 +236,9 @@ class _Answer(RequestGuard):
         """Whether the job's reader has seen text that a fallback or a node's retry policy is replacing."""
         return not self._failed.isdisjoint(self._partial) and current_job(None) is not None
 
-    def is_replaced(self, shown: str) -> bool:
-        """At the end: whether the graph has saved another answer than it has shown, as a guardrail may."""
-        texts = [it.text for it in self._messages[()] if isinstance(it, AIMessage) and it.text]
-        # An attempt with one state has only replayed it.
-        if not texts or self._state_count < 2 or self.is_paused or current_job(None) is None:
-            return False
-        if self._held:
-            # One of several parallel drafts means nothing by itself, whereas answers may come in any order.
-            return len(shown) != sum(map(len, texts))
-        return texts[-1] not in self._texts.values() and shown != "".join(texts)
+    def saved_texts(self) -> list[str]:
+        """The texts of the turn in the latest state."""
+        return [str(it.text) for it in self._messages[()] if isinstance(it, AIMessage) and it.text]
 
     def on_llm_new_token(self, token: Any, *, run_id: UUID, chunk: Any = None, **named: Any) -> None:
         """Note the message."""
@@ -286,7 +283,6 @@ class _Answer(RequestGuard):
         if chunk.text or chunk.id == self._live:
             self._live = None if chunk.chunk_position == "last" else chunk.id
         self._partial[chunk.id] = self._partial.get(chunk.id, "") + chunk.text
-        self._texts[chunk.id] = self._partial[chunk.id]
         return str(chunk.text)
 
     def add_state(self, namespace: tuple[str, ...], state: Any) -> str:
@@ -314,7 +310,6 @@ class _Answer(RequestGuard):
         if not namespace:
             # The step is over, so whatever isn't in this state is not meant to be saved.
             self._messages, self._partial = {}, {}
-            self._state_count += 1
         self._messages[namespace] = messages
         return text
 

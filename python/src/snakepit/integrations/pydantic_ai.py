@@ -27,6 +27,7 @@ from snakepit.integrations._pydantic_ai import internals as _internals
 from snakepit.integrations._pydantic_ai import messages as _messages
 from snakepit.integrations._pydantic_ai import runs as _runs
 from snakepit.integrations._pydantic_ai.chat import SDK_VERSION, Attempt, read_history
+from snakepit.integrations._pydantic_ai.job import reject_response
 from snakepit.integrations._pydantic_ai.steps import SnakepitSteps, with_steps
 
 __all__ = ["SnakepitSteps", "chat_turn", "ui_messages"]
@@ -140,8 +141,9 @@ class _Events:
         except ai.RunCancelled:
             raise
         except (ai.UserError, ai.UsageLimitExceeded, ai.UnexpectedModelBehavior) as error:
-            # Another attempt would replay the same responses.
+            # Only the user decides whether another attempt is worth its cost.
             self.error = mark_final(error)
+            await reject_response(error)
             raise
         except Exception as error:
             self.error = error

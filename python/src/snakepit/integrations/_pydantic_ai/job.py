@@ -35,11 +35,12 @@ from snakepit.integrations._pydantic_ai.run import (
 )
 from snakepit.integrations._result_parts import run_in_parts
 from snakepit.worker._calls._step_runs import StepRuns, mark_tool, repeat_effect
-from snakepit.worker._calls._stored_steps import StoredSteps
 from snakepit.worker._jobs._steps import step
 
 _POLL_S: Final = 0.001
 _REJECTED: Final = "model response rejected"
+# The attribute of an error that has the key for that step.
+_REJECTION: Final = "snakepit_rejection"
 
 
 class Decision(TypedDict):
@@ -81,6 +82,16 @@ async def record_decision(
     ]
     stored: Decision = await step(approval, name="approval", each_call=False)(subject)
     return stored
+
+
+async def reject_response(error: Exception) -> None:
+    """If a turn has failed on a response, let its retry ask for that one again instead of replaying it.
+
+    An error that the program handles must recur in a replay, which would otherwise take another branch.
+    """
+    if (key := vars(error).pop(_REJECTION, None)) is not None:
+        with contextlib.suppress(SnakepitError):
+            await _send(_runs().stored.put(key, _REJECTED, StepResult(value=_encoding.encode(None)[0])))
 
 
 class JobRun(Run):
@@ -134,7 +145,8 @@ class JobRun(Run):
             [stored] = await run_in_parts(request, "model", position)
             identity = [_REJECTED, ctx.run_step, len(position), stored["timestamp"]]
             self._rejection = hashlib.sha256(json.dumps(identity).encode()).digest()
-            if self.is_response_live or await _send(_stored_steps().get(self._rejection)) is None:
+            may_be_rejected = _runs().is_chat_turn and not self.is_response_live
+            if not may_be_rejected or await _send(_runs().stored.get(self._rejection)) is None:
                 break
             position = [*position, _REJECTED]
         self._has_unrecorded_output = "effects" not in stored
@@ -145,11 +157,9 @@ class JobRun(Run):
         return response
 
     async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:
-        """Let a retry ask the model again if the run fails on its response, as it would in every replay."""
+        """Name the response on which the run has failed, for `reject_response`."""
         if isinstance(error, ai.UnexpectedModelBehavior) and self._rejection is not None:
-            result = StepResult(value=_encoding.encode(None)[0])
-            with contextlib.suppress(SnakepitError):
-                await _send(_stored_steps().put(self._rejection, _REJECTED, result))
+            vars(error).setdefault(_REJECTION, self._rejection)
         await super().on_run_error(ctx, error=error)
 
     async def before_node_run(self, ctx: ai.RunContext[Any], *, node: Any) -> Any:  # noqa: ARG002
@@ -198,7 +208,7 @@ class JobRun(Run):
                 self._ledger.replay(ctx, name, effects)
                 if outcome == "returned" and "usage" not in effects:
                     self._ledger.add_usage(ctx, ai.RunUsage(tool_calls=1))
-        runs: StepRuns = cast("Any", current.get()).steps
+        runs = _runs()
         if failed_key is not None:
             runs.calls.add(failed_key)
         for key in map(bytes.fromhex, rest[1:]):
@@ -264,9 +274,9 @@ class _UnstorableError(Exception):
     """Leaves a step without storing it."""
 
 
-def _stored_steps() -> StoredSteps:
+def _runs() -> StepRuns:
     runs: StepRuns = cast("Any", current.get()).steps
-    return runs.stored
+    return runs
 
 
 async def _send(requests: Steps[Any]) -> Any:

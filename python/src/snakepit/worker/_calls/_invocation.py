@@ -57,6 +57,7 @@ class Invocation:
         "_session",
         "call",
         "callbacks",
+        "corrected_text",
         "correlation_id",
         "credits",
         "deadline",
@@ -126,6 +127,8 @@ class Invocation:
         self.wake: Callable[[], None] | None = None
         # The value from `set_result`, if there is one.
         self.stated_result: tuple[object, ...] = ()
+        # Text that an agent has streamed, and what replaces it in the concatenated result.
+        self.corrected_text = "", ""
         # The description of the tables and arrays in the value that was encoded last.
         self.table_types = ""
         # The same for its time zones, and its unset and hidden fields.

@@ -179,7 +179,8 @@ class Items:
         # Without any item, only the annotation can tell.
         is_text = self._texts or any(one.hint is str or one.kind == "any" for one in types)
         if self._texts is not None and is_text:
-            return Encoded(*_encoding.encode("".join(self._texts), name="result"))
+            text = "".join(self._texts).replace(*self._invocation.corrected_text, 1)
+            return Encoded(*_encoding.encode(text, name="result"))
         if self._last is None:
             return None
         type_url, value, payload = self._last[2:5]

@@ -103,8 +103,8 @@ async def astream_turn(
     """Answer a user's message or resume an interrupt, as with `turn_input`, and yield the text of the answer.
 
     A later attempt, or a job that resumes an interrupt, yields the turn's checkpointed text first. After
-    `Job.stop`, the stream ends and the partial answer is saved. `options` go to `graph.astream`. The result of
-    an atomic tool has only the text that the graph has saved, even if its models have streamed another.
+    `Job.stop`, the stream ends and the partial answer is saved. `options` go to `graph.astream`. An atomic
+    tool's result has only the text that the graph has saved, even if its models have streamed other text.
 
     If the graph pauses at an `interrupt()`, the job's result is not its text, but
     ``{"text": …, "interrupts": [{"id": …, "value": …}]}``. A caller that passes the tool's function

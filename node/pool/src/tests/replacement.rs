@@ -191,7 +191,11 @@ async fn no_change_of_workers_ends_a_running_call() {
         let pools = node.pools.clone();
         let running =
             tokio::spawn(async move { pools.call(call("sleep_ms", &[("ms", "1000")])).await });
-        node.wait_for_busy_worker().await;
+        // The previous change may still be replacing the call's worker, and `workers` then lists only its successor.
+        wait_for(&format!("a running call before the {change}"), || {
+            (node.pools.capacities()[0].running > 0).then_some(())
+        })
+        .await;
         match change {
             "restart" => drop(node.pools.control(Control::Restart, "", "")),
             "drain" => drop(node.pools.control(Control::Drain, "", "")),

@@ -43,7 +43,7 @@ class Adapter(BaseAdapter):
     apis = APIS
     accept_option = "require_stream_end=False"
     exempt = {  # noqa: RUF012
-        "law_4 workflow": "the job is blocked until the tool is marked; see test_agent_features.py",
+        "law_4 pays workflow": "the job is blocked until the tool is marked; see test_agent_features.py",
         "law_2 question failure": "a turn that fails before any tool commits nothing, not even its question",
         "law_6 caller": "an approval is a chunk of the AI SDK's protocol; see test_agent_chats.py",
     }

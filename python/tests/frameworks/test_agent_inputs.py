@@ -6,6 +6,7 @@ import email
 import enum
 import functools
 import itertools
+import random
 import sqlite3
 import uuid
 from argparse import Namespace
@@ -288,6 +289,34 @@ def test_a_retry_asks_again_only_for_the_response_on_which_its_turn_has_failed()
             job.retry(force=True)
         job.result()
     assert world.events == ["judge 0", "lead 0", "send ann", "lead 1", *["lead 2"] * 3]
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_parallel_sub_agents_are_counted_once(seed):
+    def usage_after(failures):
+        world, chance = World(), random.Random(seed)
+        rounds = {name: chance.randint(1, 3) for name in ("ann", "bob", "cy")}
+        lead = world.agent("lead", [("delegate", {"name": it}) for it in rounds])
+        requests = [f"{name} {number}" for name, count in rounds.items() for number in range(count + 1)]
+        for request in requests:
+            world.hooks[request] = functools.partial(asyncio.sleep, chance.random() / 50)
+        for request in chance.sample(requests, failures):
+            world.fail(request, refusal(429, 400))
+
+        @lead.tool
+        async def delegate(ctx: ai.RunContext, name: str) -> None:
+            await world.agent(name, *[send("eve")] * rounds[name]).run("Help", usage=ctx.usage)
+
+        async def run() -> list:
+            usage = (await lead.run("Go")).usage
+            return [usage.requests, usage.tool_calls, usage.total_tokens]
+
+        with testing.connect([run]) as client:
+            job = client.submit("run")
+            client.run_jobs(advance_s=2000)
+            return job.result()
+
+    assert usage_after(3) == usage_after(0)
 
 
 def test_a_sub_agent_compares_the_deps_that_its_tool_has_changed():

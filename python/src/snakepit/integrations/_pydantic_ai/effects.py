@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import copy
 from collections.abc import Iterator
 from typing import Any, TypedDict
 
@@ -15,6 +14,7 @@ from snakepit.integrations._pydantic_ai import internals
 from snakepit.integrations._pydantic_ai.deps import Change, Tracker, warn_of_unstored
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
 from snakepit.integrations._pydantic_ai.results import UNSTORABLE, exact_copy
+from snakepit.integrations._pydantic_ai.usage import Meter
 
 
 class Effects(TypedDict, total=False):
@@ -36,7 +36,7 @@ class Ledger:
 
     def __init__(self, ctx: ai.RunContext[Any]) -> None:
         self.deps = Tracker(ctx.deps, shared_key())
-        self._usage = ai.RunUsage()
+        self.usage = Meter.of(ctx.usage)
         self._enqueued: set[str] = set()
         self._running = 0
         self._overlaps = False
@@ -55,7 +55,7 @@ class Ledger:
         state = internals.capability_state(ctx)
         self._running += 1
         try:
-            with internals.emitted_events(ctx) as events:
+            with internals.emitted_events(ctx) as events, self.usage.measuring() as usage:
                 yield effects
         finally:
             self._running -= 1
@@ -63,8 +63,6 @@ class Ledger:
             warn_of_unstored(step, changes)
             effects["deps"] = changes
             effects["overlaps"] = self._overlaps
-        usage = ctx.usage - self._usage
-        self._usage = copy.copy(ctx.usage)
         if usage.requests:
             effects["usage"] = usage
         if events:
@@ -79,7 +77,7 @@ class Ledger:
         self.deps.replay(step, effects.get("deps", []))
         self._has_replayed_overlap |= effects.get("overlaps", False)
         if "usage" in effects:
-            self.add_usage(ctx, effects["usage"])
+            self.usage.add(effects["usage"])
         queue = [] if ctx.pending_messages is None else ctx.pending_messages
         if delivered := delivered_messages(effects.get("events", [])):
             ctx.messages.extend(delivered)
@@ -93,11 +91,6 @@ class Ledger:
             hint = "use plain data or top-level data classes, and keep state in deps"
             cannot_replay(f"the step {step} couldn't store {effects['lost']}", hint=hint)
 
-    def add_usage(self, ctx: ai.RunContext[Any], usage: ai.RunUsage) -> None:
-        """Count replayed usage, without attributing it to the steps that are running."""
-        ctx.usage.incr(usage)
-        self._usage.incr(usage)
-
     def _begin(self, ctx: ai.RunContext[Any]) -> None:
         if self._has_replayed_overlap:
             problem = "a tool runs again, but a parallel one may have stored its changes to deps already"
@@ -105,7 +98,6 @@ class Ledger:
         self._overlaps = self._running > 0
         if not self._running:
             self.deps.reset()
-            self._usage = copy.copy(ctx.usage)
             self._enqueued = {pending.enqueue_id for pending in ctx.pending_messages or ()}
 
     def _claim_enqueued(self, ctx: ai.RunContext[Any]) -> list[Any]:

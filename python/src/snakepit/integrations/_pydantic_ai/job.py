@@ -154,6 +154,8 @@ class JobRun(Run):
         response = self.load_response(stored, has_run=self.is_response_live)
         if not self.is_response_live:
             self._ledger.replay(ctx, "model", stored.get("effects", {}))
+            self._ledger.usage.claim(ai.RunUsage() + response.usage)
+        self._ledger.usage.claim(ai.RunUsage(requests=1))
         return response
 
     async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:
@@ -207,7 +209,7 @@ class JobRun(Run):
                 effects = rest[0] if rest else Effects()
                 self._ledger.replay(ctx, name, effects)
                 if outcome == "returned" and "usage" not in effects:
-                    self._ledger.add_usage(ctx, ai.RunUsage(tool_calls=1))
+                    self._ledger.usage.add(ai.RunUsage(tool_calls=1))
         runs = _runs()
         if failed_key is not None:
             runs.calls.add(failed_key)

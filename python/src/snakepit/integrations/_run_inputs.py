@@ -35,11 +35,11 @@ if TYPE_CHECKING:
 
 SCALARS: Final = (NoneType, int, float, str, bytes, Decimal, UUID, date, time, timedelta, Enum, range)
 SEQUENCES: Final = (list, tuple, deque, set, frozenset)
-SECRET_NAME: Final = re.compile(
+_SECRET_NAME: Final = re.compile(
     r"(?i)(token|jwt|secrets?|password|(api|access|secret|private).?key|authorization|cookies?|credentials?)$"
 )
 # More secrets. Most are short enough to be guessed from a digest, even as numbers.
-_GUESSABLE_NAME: Final = re.compile(
+GUESSABLE_NAME: Final = re.compile(
     r"(?i)pass(word|wd|phrase|code)|(^|[_-])(pwd|pin|otp|cvv|cvc)(_?code)?$|(signing|encryption).?key$"
 )
 # Of a table, only this many rows count, so that a large one doesn't slow every run.
@@ -269,7 +269,7 @@ def is_secret_field(name: object, value: object) -> bool:
     if type(name) is not str or type(value) is bool:
         return False
     return bool(
-        _GUESSABLE_NAME.search(name) or (type(value) not in (int, float) and SECRET_NAME.search(name))
+        GUESSABLE_NAME.search(name) or (type(value) not in (int, float) and _SECRET_NAME.search(name))
     )
 
 

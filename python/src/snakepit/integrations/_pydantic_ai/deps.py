@@ -12,7 +12,6 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Collection, Iterator
-from types import NoneType
 from typing import Any, Final, NotRequired, TypedDict
 
 from pydantic import Secret, SecretBytes, SecretStr
@@ -24,7 +23,15 @@ from snakepit.integrations._parts import ROOM_BYTES
 from snakepit.integrations._pydantic_ai import former_results, standard_types
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay, warn_early
 from snakepit.integrations._pydantic_ai.results import STORING_ERRORS, UNSTORABLE, exact_copy
-from snakepit.integrations._run_inputs import DEPTH_MAX, SCALARS, SECRET_NAME, SEQUENCES, attributes, is_text
+from snakepit.integrations._run_inputs import (
+    DEPTH_MAX,
+    GUESSABLE_NAME,
+    SCALARS,
+    SEQUENCES,
+    attributes,
+    is_secret_field,
+    is_text,
+)
 from snakepit.integrations._run_inputs import digest as _digest
 
 # Each step scans `deps` twice. Beyond these limits, only the length of a container counts.
@@ -280,8 +287,11 @@ def _is_same_object(old: _Node, new: _Node) -> bool:
 def _is_secret(node: _Node, path: list[Any]) -> bool:
     if node.has_secret or issubclass(type(node.value), Secret | SecretStr | SecretBytes):
         return True
-    is_harmless = issubclass(type(node.value), NoneType | int | float)
-    return not is_harmless and any(type(key) is str and SECRET_NAME.search(key) for key in path)
+    if issubclass(type(node.value), int | float):
+        # A replay needs counters such as `password_attempts`.
+        found = GUESSABLE_NAME.search(path[-1]) if path and type(path[-1]) is str else None
+        return type(node.value) is not bool and found is not None and found.end() == len(path[-1])
+    return node.value is not None and any(is_secret_field(key, node.value) for key in path)
 
 
 def _change(old: _Node, new: _Node, path: list[Any]) -> Change:

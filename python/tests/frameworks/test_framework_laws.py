@@ -19,6 +19,7 @@ from snakepit import (
     current_job,
     durable,
     errors,
+    step,
     testing,
     until_stopped,
     workflow,
@@ -426,6 +427,25 @@ def test_law_4_each_call_has_its_own_idempotency_key(stage, mode):
     stage.provider.fail("lead 1", Refuse(429, {"Retry-After": "400"}))
     assert stage.answer(stage.start(mode, advance_s=410)) == ANSWER
     assert len(keys) == len(set(keys)) == 4
+
+
+@every_mode
+@pytest.mark.parametrize("second", ["ann", "bob"])
+def test_law_4_the_steps_of_two_calls_both_run(stage, mode, second):
+    @step
+    async def transfer(to: str) -> None:
+        stage.paid.append((to, current_job().idempotency_key))
+
+    async def pay(to: str) -> str:
+        """Pay somebody."""
+        await transfer(to)
+        return f"paid {to}"
+
+    stage.build(*([("pay", {"to": it})] for it in ("ann", second)), tools=[pay])
+    stage.provider.fail("lead 1", Refuse(429, {"Retry-After": "400"}))
+    assert stage.answer(stage.start(mode, advance_s=410)) == ANSWER
+    assert [to for to, _ in stage.paid] == ["ann", second]
+    assert len({key for _, key in stage.paid}) == 2
 
 
 # --- 5. An agent can do in a workflow what it does in a plain call ---

@@ -64,6 +64,8 @@ BUSY = Refuse(429, {"Retry-After": "20"})
 BUSY_FOR_LONG = Refuse(429, {"Retry-After": "400"})
 WAITS = "waits for the model provider, which answered 429: Busy"
 UNANSWERED = [HumanMessage("My contract", id="turn:1/"), HumanMessage("Check it", id="turn:2/")]
+# LangGraph crashes if a subgraph without a checkpointer inherits `durability="sync"`.
+overrides_durability = pytest.mark.filterwarnings("ignore:`durability` has no effect")
 sync_and_async = pytest.mark.parametrize("tool", ["invoke", "turn"])
 
 
@@ -662,6 +664,71 @@ def test_the_next_turn_sees_the_finished_calls_of_a_failed_one(provider, tool, d
     assert [it["content"] for it in sent if it["role"] == "tool"] == ["paid ann", "paid bob", INTERRUPTED]
 
 
+@overrides_durability
+@pytest.mark.parametrize(
+    ("tool", "place"),
+    [("invoke", "graph"), ("turn", "graph"), ("turn", "subgraph"), ("turn", "subgraph without checkpoints")],
+)
+def test_equal_steps_of_two_nodes_run_once_each(tool, place):
+    # The second node fails before its first call, and then between its calls.
+    sent, failures = [], [ConnectionError(), None, ConnectionError(), None, None]
+
+    @step
+    def remind() -> None:
+        sent.append(current_job().idempotency_key)
+
+    def node(_state):
+        for _ in range(2):
+            if failures and (error := failures.pop()):
+                raise error
+            remind()
+
+    nodes = [("first", node), ("second", node), ("end", lambda _: {"messages": [AIMessage("Done")]})]
+    builder = StateGraph(MessagesState).add_sequence(nodes).add_edge(START, "first")
+    if place != "graph":
+        inner = builder.compile(checkpointer=None if place == "subgraph" else False)
+        builder = StateGraph(MessagesState).add_edge(START, "inner")
+        builder.add_node("inner", lambda state: inner.invoke(state, durability="async"))
+    with serving(builder.compile(SnakepitSaver()), retries=2) as (client, session):
+        job = session.submit(tool, content="Go")
+        client.run_jobs(advance_s=60)
+        assert job.result() == "Done"
+    assert len(sent) == len(set(sent)) == 4
+
+
+@overrides_durability
+@pytest.mark.parametrize("place", ["sub-agent", "no turn"])
+def test_a_graph_that_starts_over_keeps_its_keys_and_steps(provider, place):
+    keys, paid = [], []
+
+    @step
+    def transfer() -> None:
+        paid.append("ann")
+
+    def pay() -> None:
+        """Pay the fee."""
+        keys.append(current_job().idempotency_key)
+        transfer()
+
+    helper = create_agent(chat_model("chat", provider.url, "helper"), [pay], checkpointer=False)
+
+    def delegate() -> str:
+        """Ask the helper."""
+        return helper.invoke({"messages": ["Pay"]}, durability="async")["messages"][-1].text
+
+    provider.scripts = {"lead": [[("delegate", {})]], "helper": [[("pay", {})]]}
+    graph = sync_react(chat_model("chat", provider.url), [delegate])
+    with serving(graph, durable(name="no turn")(lambda: delegate())) as (client, session):  # noqa: PLW0108
+        if place == "no turn":
+            session.submit("turn", content="Go").result()
+            keys.clear(), paid.clear()
+        provider.fail("helper 1", BUSY_FOR_LONG)
+        job = session.submit("no turn") if place == "no turn" else session.submit("turn", content="Go")
+        client.run_jobs(advance_s=410)
+        job.result()
+    assert (len(keys), len(set(keys)), paid) == (2, 1, ["ann"])
+
+
 def test_the_prompts_of_a_failed_subgraph_stay_out_of_the_chat(provider):
     inner = react(chat_model("chat", provider.url), []).compile()
 
@@ -678,21 +745,21 @@ def test_the_prompts_of_a_failed_subgraph_stay_out_of_the_chat(provider):
     assert provider.requests[-1].text.count("Private") == 2
 
 
-def test_equal_calls_in_parallel_branches_have_their_own_idempotency_keys(provider):
+@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize("agent", [create_agent, lambda *it: react(*it).compile()], ids=["prebuilt", "own"])
+def test_equal_calls_in_parallel_branches_have_their_own_idempotency_keys(provider, agent, count):
     keys = []
 
     def pay() -> None:
         """Pay the fee."""
         keys.append(current_job().idempotency_key)
 
-    provider.scripts["lead"] = [[("pay", {})]]
-    builder = StateGraph(MessagesState).add_node(
-        "agent", create_agent(chat_model("chat", provider.url), [pay])
-    )
+    provider.scripts["lead"] = [[("pay", {})] * count]
+    builder = StateGraph(MessagesState).add_node("agent", agent(chat_model("chat", provider.url), [pay]))
     builder.add_conditional_edges(START, lambda state: [Send("agent", state)] * 2)
     with serving(builder.compile(SnakepitSaver())) as (_, session):
         session.submit("turn", content="Go").result()
-    assert len(set(keys)) == 2
+    assert len(set(keys)) == 2 * count
 
 
 @sync_and_async

@@ -329,6 +329,8 @@ async def _begin(thread: Thread, question: _Question, interrupt_id: str | None) 
     """The graph's input, and the ids of the messages that are older than the turn."""
     _refuse_breakpoints(thread.graph)
     split_tool_nodes(thread.graph)
+    if current_job(None) is not None:
+        cast("Any", current.get()).steps.find_task = thread.running_task
     latest = await thread.state()
     start = await thread.start(latest)
     turn = start.question.id if start.question else None

@@ -6,7 +6,7 @@ import logging
 import threading
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextvars import ContextVar
-from typing import Any, Final, Literal, NoReturn, Protocol
+from typing import Any, Final, Literal, NamedTuple, NoReturn, Protocol
 
 Stream = Literal["stdout", "stderr"]
 
@@ -263,6 +263,16 @@ class WorkflowStep(Protocol):
 _warned: Final[dict[str, object]] = {}
 
 
+class AgentCall(NamedTuple):
+    """A tool call of an agent that isn't a step."""
+
+    # The idempotency key of the step around it, if any, and its own.
+    enclosing_key: str | None
+    key: str
+    # The calls of steps that it has made.
+    steps: list[Any]
+
+
 def warn_once(message: str, *, key: str = "") -> None:
     """Log a warning about a tool's code. It must not quote values, which may be sealed.
 
@@ -286,7 +296,7 @@ current: Final[ContextVar[Running | None]] = ContextVar("snakepit_call", default
 # In a workflow, at most one of these is set.
 workflow_body: Final[ContextVar[WorkflowBody | None]] = ContextVar("snakepit_workflow_body", default=None)
 workflow_step: Final[ContextVar[WorkflowStep | None]] = ContextVar("snakepit_workflow_step", default=None)
-# In an agent's tool call that isn't a step: the idempotency key of the enclosing step, if any, and its own.
-agent_call_key: Final[ContextVar[tuple[str | None, str] | None]] = ContextVar("snakepit_key", default=None)
+# The tool calls that enclose the running code, outermost first.
+agent_calls: Final[ContextVar[tuple[AgentCall, ...]]] = ContextVar("snakepit_agent_calls", default=())
 # One item for each adapter with workflows that this process serves.
 workflow_hosts: Final[set[object]] = set()

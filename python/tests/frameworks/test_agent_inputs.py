@@ -293,6 +293,10 @@ def test_a_retry_asks_again_only_for_the_response_on_which_its_turn_has_failed()
 
 @pytest.mark.parametrize("seed", range(8))
 def test_parallel_sub_agents_are_counted_once(seed):
+    async def listen(_, events):
+        async for _ in events:
+            await asyncio.sleep(0.001)
+
     def usage_after(failures):
         world, chance = World(), random.Random(seed)
         rounds = {name: chance.randint(1, 3) for name in ("ann", "bob", "cy")}
@@ -305,7 +309,8 @@ def test_parallel_sub_agents_are_counted_once(seed):
 
         @lead.tool
         async def delegate(ctx: ai.RunContext, name: str) -> None:
-            await world.agent(name, *[send("eve")] * rounds[name]).run("Help", usage=ctx.usage)
+            clerk = world.agent(name, *[send("eve")] * rounds[name], handler=listen if seed % 2 else None)
+            await clerk.run("Help", usage=ctx.usage)
 
         async def run() -> list:
             usage = (await lead.run("Go")).usage

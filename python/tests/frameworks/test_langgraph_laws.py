@@ -252,10 +252,10 @@ def test_text_that_the_graph_replaces_is_shown_once(provider, remedy):
     assert provider.names == ["lead 0"] * 2
 
 
-@pytest.mark.parametrize("edit", ["replace", "remove", "discard", "extend", "footer"])
+@pytest.mark.parametrize("edit", ["replace", "remove", "discard", "extend", "footer", "erase"])
 def test_the_result_is_the_answer_that_the_graph_saves(provider, edit):
     model = chat_model("chat", provider.url)
-    saved = f"{ANSWER} Ask a doctor." if edit in ("extend", "footer") else "Ask a doctor."
+    saved = f"{ANSWER} Ask a doctor." if edit in ("extend", "footer") else "Ask a doctor." * (edit != "erase")
 
     async def ask(state):
         answer = await model.ainvoke(state["messages"])
@@ -264,6 +264,7 @@ def test_the_result_is_the_answer_that_the_graph_saves(provider, edit):
     def guard(state):
         name = state["messages"][-1].id
         edits = {"replace": [AIMessage(saved, id=name)], "remove": [RemoveMessage(id=name), AIMessage(saved)]}
+        edits["erase"] = [RemoveMessage(id=name)]
         return {"messages": edits.get("replace" if edit == "footer" else edit, [])}
 
     builder = StateGraph(MessagesState).add_sequence([ask, guard]).add_edge(START, "ask")
@@ -665,38 +666,6 @@ def test_the_next_turn_sees_the_finished_calls_of_a_failed_one(provider, tool, d
 
 
 @overrides_durability
-@pytest.mark.parametrize(
-    ("tool", "place"),
-    [("invoke", "graph"), ("turn", "graph"), ("turn", "subgraph"), ("turn", "subgraph without checkpoints")],
-)
-def test_equal_steps_of_two_nodes_run_once_each(tool, place):
-    # The second node fails before its first call, and then between its calls.
-    sent, failures = [], [ConnectionError(), None, ConnectionError(), None, None]
-
-    @step
-    def remind() -> None:
-        sent.append(current_job().idempotency_key)
-
-    def node(_state):
-        for _ in range(2):
-            if failures and (error := failures.pop()):
-                raise error
-            remind()
-
-    nodes = [("first", node), ("second", node), ("end", lambda _: {"messages": [AIMessage("Done")]})]
-    builder = StateGraph(MessagesState).add_sequence(nodes).add_edge(START, "first")
-    if place != "graph":
-        inner = builder.compile(checkpointer=None if place == "subgraph" else False)
-        builder = StateGraph(MessagesState).add_edge(START, "inner")
-        builder.add_node("inner", lambda state: inner.invoke(state, durability="async"))
-    with serving(builder.compile(SnakepitSaver()), retries=2) as (client, session):
-        job = session.submit(tool, content="Go")
-        client.run_jobs(advance_s=60)
-        assert job.result() == "Done"
-    assert len(sent) == len(set(sent)) == 4
-
-
-@overrides_durability
 @pytest.mark.parametrize("place", ["sub-agent", "no turn"])
 def test_a_graph_that_starts_over_keeps_its_keys_and_steps(provider, place):
     keys, paid = [], []
@@ -745,21 +714,28 @@ def test_the_prompts_of_a_failed_subgraph_stay_out_of_the_chat(provider):
     assert provider.requests[-1].text.count("Private") == 2
 
 
-@pytest.mark.parametrize("count", [1, 2])
-@pytest.mark.parametrize("agent", [create_agent, lambda *it: react(*it).compile()], ids=["prebuilt", "own"])
-def test_equal_calls_in_parallel_branches_have_their_own_idempotency_keys(provider, agent, count):
+@pytest.mark.parametrize("cause", ["retry policy", "later turn"])
+def test_a_call_keeps_its_key_if_its_agent_starts_over(provider, cause):
     keys = []
 
     def pay() -> None:
         """Pay the fee."""
         keys.append(current_job().idempotency_key)
 
-    provider.scripts["lead"] = [[("pay", {})] * count]
-    builder = StateGraph(MessagesState).add_node("agent", agent(chat_model("chat", provider.url), [pay]))
-    builder.add_conditional_edges(START, lambda state: [Send("agent", state)] * 2)
-    with serving(builder.compile(SnakepitSaver())) as (_, session):
-        session.submit("turn", content="Go").result()
-    assert len(set(keys)) == 2 * count
+    provider.scripts["lead"] = [[("pay", {})]]
+    provider.fail("lead 1", Refuse(401))
+    policy = RetryPolicy(initial_interval=0.01, retry_on=Exception) if cause == "retry policy" else None
+    builder = StateGraph(MessagesState).add_edge(START, "agent")
+    builder.add_node("agent", create_agent(chat_model("chat", provider.url), [pay]), retry_policy=policy)
+    with serving(builder.compile(SnakepitSaver())) as (client, session):
+        job = session.submit("turn", content="Go")
+        client.run_jobs()
+        if cause == "later turn":
+            session.submit("turn", content="Hello").result()
+            job.retry(force=True)
+        job.result()
+    assert keys[0] == keys[-1]
+    assert len(keys) == len(set(keys)) + 1
 
 
 @sync_and_async

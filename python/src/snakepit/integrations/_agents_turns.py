@@ -18,7 +18,7 @@ from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import until_stopped
 from snakepit.errors import Invalid, SnakepitError
 from snakepit.integrations._approvals import pause
-from snakepit.integrations._call_keys import Failed, Requested, own_key
+from snakepit.integrations._call_keys import Ended, Requested, run_call_async
 from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
 from snakepit.integrations._openai_agents import skills, watcher
 from snakepit.integrations._openai_agents.runner import describe, judging_errors
@@ -69,7 +69,7 @@ async def stream_turn(
         return
     settings = Settings(require_stream_end=require_stream_end, is_turn=True)
     run = Run(settings=settings, is_recorded=False, on_sub_agent=turn.keep_call)
-    run.own_key = lambda call_id: own_key(call_id, turn.calls())
+    run.run_call = lambda call_id, function: run_call_async(call_id, turn.calls(), function)
     run.abridger = _Items(turn.items[0] if turn.items else question)
     if interrupt_id is not None:
         run.approved_id = await turn.decide(int(interrupt_id.rpartition("/")[2]), is_approved=content is True)
@@ -223,14 +223,15 @@ class _Turn:
         self.round, self._round_start = [calls[index] for index in kept], min(kept, default=len(self.items))
         return self.round.copy()
 
-    def calls(self) -> Iterator[Requested | Failed]:
-        """The function calls so far, and their failures."""
+    def calls(self) -> Iterator[Requested | Ended]:
+        """The function calls so far, and their results."""
         known = set(map(_key, self.items[self._round_start :]))
         for item in self.items + [it for it in self.round if _key(it) not in known]:
             if item.get("type") == "function_call":
                 yield Requested(item["call_id"], item["name"], describe("", item["arguments"]))
-            elif isinstance(output := item.get("output"), str) and _FAILURE.match(output):
-                yield Failed(item.get("call_id", ""))
+            elif item.get("type") == "function_call_output":
+                output = item["output"]
+                yield Ended(item["call_id"], isinstance(output, str) and bool(_FAILURE.match(output)))
 
     def text(self) -> str:
         """The saved text of the answer."""

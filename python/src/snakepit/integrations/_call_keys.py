@@ -1,68 +1,130 @@
-"""Gives a tool call of a chat turn its own idempotency key, although that call isn't a step.
+"""Runs a tool call of a chat turn, which isn't a step, with its own idempotency key and its own steps.
 
-A model repeats an interrupted or failed call with a new id, so such a call takes over the earlier one's key.
+Ids change whenever the model is asked again or a graph starts over. So a key depends only on the tool, the
+arguments and the number of equal calls in the turn, and a repeated call takes over a failed one's key.
+
+Equal calls of a step are numbered, but a retry skips the tool calls that have finished. So each tool call
+stores which step keys it has used, and later ones leave those out.
 """
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
+import itertools
 import json
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
-from snakepit._running import agent_call_key, current, has_safe_defaults
+from snakepit._client._scope import Steps
+from snakepit._proto.session_v1_pb2 import StepResult
+from snakepit._running import AgentCall, agent_calls, current, has_safe_defaults
 from snakepit._tools._durable import current_job
+from snakepit._values import _encoding
+from snakepit.errors import SnakepitError
 from snakepit.integrations._agent_steps import setting
+
+T = TypeVar("T")
+_RECORD: Final = "steps of a tool call"
 
 
 class Requested(NamedTuple):
-    """The model has asked for a call.
-
-    `origin` identifies it if it is saved before it runs. Otherwise its number among equal calls does, because
-    a retry may get it from the model again.
-    """
+    """The model has asked for a call."""
 
     id: str
     tool: str
     arguments: Any
-    origin: str = ""
 
 
-class Failed(NamedTuple):
-    """A call has ended with an error, or was interrupted."""
+class Ended(NamedTuple):
+    """The turn has a result for a call. An interrupted call counts as failed."""
 
     id: str
+    has_failed: bool
 
 
-@contextlib.contextmanager
-def own_key(call_id: str, turn: Iterable[Requested | Failed]) -> Iterator[None]:
+def run_call(call_id: str, turn: Iterable[Requested | Ended], function: Callable[[], T]) -> T:
     """Run one call of a turn. In a job that 0.10.0 has submitted, it keeps the job's key."""
-    call, job = current.get(), current_job(None)
-    if call is None or job is None or not has_safe_defaults():
-        yield
-        return
-    with setting(agent_call_key, None):
-        enclosing = call.step_idempotency_key()
-    key = hashlib.sha256(f"{job.idempotency_key} {_identify(call_id, turn)}".encode()).hexdigest()[:32]
-    with setting(agent_call_key, (enclosing, key)):
-        yield
+    if current_job(None) is None or not has_safe_defaults():
+        return function()
+    call = _Call(call_id, turn)
+    send = call.job.callbacks.session(call.job)._sender.run
+    send(call.skip_finished())
+    with call.running():
+        result = function()
+    with contextlib.suppress(SnakepitError):
+        send(call.record())
+    return result
 
 
-def _identify(call_id: str, turn: Iterable[Requested | Failed]) -> str:
-    # The request and the identity of each call. Some providers reuse ids, so the latest call counts.
-    calls: dict[str, tuple[str, str]] = {}
-    failed: defaultdict[str, list[str]] = defaultdict(list)
-    counts: Counter[str] = Counter()
+async def run_call_async(
+    call_id: str, turn: Iterable[Requested | Ended], function: Callable[[], Awaitable[T]]
+) -> T:
+    """See `run_call`."""
+    if current_job(None) is None or not has_safe_defaults():
+        return await function()
+    call = _Call(call_id, turn)
+    send = call.job.callbacks.async_session(call.job)._sender.run
+    await send(call.skip_finished())
+    with call.running():
+        result = await function()
+    with contextlib.suppress(SnakepitError):
+        await send(call.record())
+    return result
+
+
+class _Call:
+    def __init__(self, call_id: str, turn: Iterable[Requested | Ended]) -> None:
+        self.job = cast("Any", current.get())
+        self._outer_key = current_job().idempotency_key
+        identities, finished = _identify(turn)
+        # A graph may keep its messages elsewhere.
+        identity = identities.get(call_id, call_id)
+        self._record_key = self._digest(identity, call_id)
+        self._finished = [self._digest(*it) for it in finished]
+        with setting(agent_calls, ()):
+            enclosing = self.job.step_idempotency_key()
+        self._state = AgentCall(enclosing, self._digest(identity).hex()[:32], [])
+
+    def running(self) -> contextlib.AbstractContextManager[None]:
+        return setting(agent_calls, (*agent_calls.get(), self._state))
+
+    def skip_finished(self) -> Steps[None]:
+        runs = self.job.steps
+        # Steps inside a workflow's step aren't stored.
+        if self.job.entry.is_workflow:
+            return
+        for key in self._finished:
+            if key not in runs.agent_steps and runs.stored.has_earlier_steps:
+                found = yield from runs.stored.get(key)
+                runs.agent_steps[key] = [] if found is None else _encoding.decode(found.value, None)
+            for step_key, effect_key in runs.agent_steps.get(key, ()):
+                runs.skip(bytes.fromhex(step_key), bytes.fromhex(effect_key))
+
+    def record(self) -> Steps[None]:
+        runs = self.job.steps
+        keys = [[it.key.hex(), it.effect_key.hex()] for it in self._state.steps if runs.is_taken(it.key)]
+        runs.agent_steps[self._record_key] = keys
+        if keys:
+            yield from runs.stored.put(self._record_key, _RECORD, StepResult(value=_encoding.encode(keys)[0]))
+
+    def _digest(self, *parts: str) -> bytes:
+        return hashlib.sha256(json.dumps([self._outer_key, *parts]).encode()).digest()
+
+
+def _identify(turn: Iterable[Requested | Ended]) -> tuple[dict[str, str], list[tuple[str, str]]]:
+    """The identity of each call by its id, and both for the calls that have succeeded."""
+    # Some providers reuse ids, so the latest call counts.
+    identities: dict[str, str] = {}
+    taken: set[str] = set()
+    finished = []
     for event in turn:
         if isinstance(event, Requested):
-            request = json.dumps([event.tool, event.arguments], sort_keys=True, default=repr)
-            counts[request] += 1
-            own = f"{request} {event.origin or counts[request]}"
-            calls[event.id] = request, failed[request].pop(0) if failed[request] else own
-        elif event.id in calls:
-            request, identity = calls[event.id]
-            failed[request].append(identity)
-    # A graph may keep its messages elsewhere.
-    return calls[call_id][1] if call_id in calls else call_id
+            text = json.dumps([event.tool, event.arguments], sort_keys=True, default=repr)
+            identities[event.id] = next(it for n in itertools.count() if (it := f"{text} {n}") not in taken)
+            taken.add(identities[event.id])
+        elif event.has_failed:
+            taken.discard(identities.get(event.id, ""))
+        elif event.id in identities:
+            finished.append((identities[event.id], event.id))
+    return identities, finished

@@ -9,7 +9,7 @@ from itertools import takewhile
 from typing import Any, Final, TypeVar
 
 from langchain_core.messages import AIMessage, BaseMessage, ToolMessage
-from langchain_core.runnables import RunnableConfig, ensure_config
+from langchain_core.runnables import RunnableConfig
 from langgraph.checkpoint.base import CheckpointTuple
 from langgraph.types import StateSnapshot
 
@@ -36,22 +36,6 @@ class Thread:
     graph: Any
     config: RunnableConfig
     is_async: bool
-
-    def running_task(self) -> str:
-        """The path to the calling task, as far as checkpoints keep its ids the same in every attempt."""
-        found = ensure_config()["configurable"]
-        if str(found.get("thread_id")) != str(self.config["configurable"]["thread_id"]):
-            return ""
-        graph, path = self.graph, []
-        for part in found.get("checkpoint_ns", "").split("|"):
-            # A number tells apart the runs of a subgraph in one node.
-            if not part.isdigit():
-                node = getattr(graph, "nodes", {}).get(part.partition(":")[0])
-                if node is None or graph.checkpointer is False:
-                    break
-                graph = next(iter(node.subgraphs), None)
-            path.append(part)
-        return "|".join(path)
 
     async def state(self, config: Any = None) -> StateSnapshot:
         """The state at a checkpoint. By default the latest one, with the writes of its finished tasks."""

@@ -35,12 +35,13 @@ if TYPE_CHECKING:
 
 SCALARS: Final = (NoneType, int, float, str, bytes, Decimal, UUID, date, time, timedelta, Enum, range)
 SEQUENCES: Final = (list, tuple, deque, set, frozenset)
-_SECRET_NAME: Final = re.compile(
+SECRET_NAME: Final = re.compile(
     r"(?i)(token|jwt|secrets?|password|(api|access|secret|private).?key|authorization|cookies?|credentials?)$"
 )
 # More secrets. Most are short enough to be guessed from a digest, even as numbers.
 GUESSABLE_NAME: Final = re.compile(
-    r"(?i)pass(word|wd|phrase|code)|(^|[_-])(pwd|pin|otp|cvv|cvc)(_?code)?$|(signing|encryption).?key$"
+    r"pass(word|wd|phrase|code)|(^|[_-])(pwd|pin|otp|cvv|cvc)(_?code)?$|(signing|encryption).?key$",
+    re.IGNORECASE,
 )
 # Of a table, only this many rows count, so that a large one doesn't slow every run.
 _ROWS_MAX: Final = 100
@@ -268,9 +269,7 @@ def is_secret_field(name: object, value: object) -> bool:
     """Whether the name of a field or a key marks its value as a secret."""
     if type(name) is not str or type(value) is bool:
         return False
-    return bool(
-        GUESSABLE_NAME.search(name) or (type(value) not in (int, float) and _SECRET_NAME.search(name))
-    )
+    return bool(GUESSABLE_NAME.search(name) or (type(value) not in (int, float) and SECRET_NAME.search(name)))
 
 
 def _has_names(fields: Mapping[Any, Any]) -> bool:

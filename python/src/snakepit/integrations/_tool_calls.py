@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
+import functools
 import inspect
-import re
 import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, cast
 
 from langchain_core.messages import AIMessage, ToolMessage
-from langchain_core.runnables import RunnableConfig, ensure_config
+from langchain_core.runnables import RunnableConfig
 from langgraph.config import get_config
 from langgraph.errors import GraphInterrupt
 from langgraph.func import task
@@ -25,7 +25,7 @@ from langgraph.pregel import Pregel
 from snakepit._running import current
 from snakepit._tools._durable import current_job
 from snakepit.errors import Refused
-from snakepit.integrations._call_keys import Failed, Requested, own_key
+from snakepit.integrations._call_keys import Ended, Requested, run_call, run_call_async
 from snakepit.integrations._graph_thread import messages_of, question_indexes
 
 # `wrap_tool_call` is public, but a task's identity is its position, and that hook runs in no fixed order.
@@ -57,34 +57,27 @@ def _give_keys(node: Any) -> None:
     run, run_async = node._run_one, node._arun_one
 
     def run_one(call: Any, shape: str, runtime: Any) -> Any:
-        with _own_key(call, runtime):
-            return run(call, shape, runtime)
+        function = functools.partial(run, call, shape, runtime)
+        return run_call(call["id"], _calls_in(runtime), function) if _is_turn() else function()
 
     async def run_one_async(call: Any, shape: str, runtime: Any) -> Any:
-        with _own_key(call, runtime):
-            return await run_async(call, shape, runtime)
+        function = functools.partial(run_async, call, shape, runtime)
+        return await (run_call_async(call["id"], _calls_in(runtime), function) if _is_turn() else function())
 
     node._run_one, node._arun_one = run_one, run_one_async
 
 
-def _own_key(call: Any, runtime: Any) -> contextlib.AbstractContextManager[None]:
-    """A graph that runs outside a turn isn't resumed, so nothing identifies its calls in a retry."""
-    find_task = current_job(None) and cast("Any", current.get()).steps.find_task
-    if not find_task:
-        return contextlib.nullcontext()
-    node = re.sub(rf"\|{_TASK}:[^|]*$", "", ensure_config()["configurable"].get("checkpoint_ns", ""))
-    return own_key(call["id"], _calls_in(runtime, is_saved=bool(node) and node == find_task()))
+def _is_turn() -> bool:
+    return current_job(None) is not None and bool(cast("Any", current.get()).steps.is_graph_turn)
 
 
-def _calls_in(runtime: Any, *, is_saved: bool) -> Iterator[Requested | Failed]:
+def _calls_in(runtime: Any) -> Iterator[Requested | Ended]:
     messages = messages_of(getattr(runtime, "state", None))
     for message in messages[max(question_indexes(messages), default=0) :]:
         if isinstance(message, AIMessage):
-            for call in message.tool_calls:
-                origin = f"{message.id} {call['id']}" if is_saved else ""
-                yield Requested(call["id"] or "", call["name"], call["args"], origin)
-        elif isinstance(message, ToolMessage) and message.status == "error":
-            yield Failed(message.tool_call_id)
+            yield from (Requested(it["id"] or "", it["name"], it["args"]) for it in message.tool_calls)
+        elif isinstance(message, ToolMessage):
+            yield Ended(message.tool_call_id, message.status == "error")
 
 
 def _unwrap(node: Any) -> Any:

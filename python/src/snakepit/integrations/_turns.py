@@ -237,8 +237,11 @@ class _Answer(RequestGuard):
         return not self._failed.isdisjoint(self._partial) and current_job(None) is not None
 
     def saved_texts(self) -> list[str]:
-        """The texts of the turn in the latest state."""
-        return [str(it.text) for it in self._messages[()] if isinstance(it, AIMessage) and it.text]
+        """The texts of the turn in the latest state. Empty if the graph keeps no answers."""
+        messages = self._messages[()]
+        is_removed = messages and not self._known <= ids_of(messages)
+        texts = [str(it.text) for it in messages if isinstance(it, AIMessage) and it.text]
+        return texts or ([""] if is_removed else [])
 
     def on_llm_new_token(self, token: Any, *, run_id: UUID, chunk: Any = None, **named: Any) -> None:
         """Note the message."""
@@ -330,7 +333,7 @@ async def _begin(thread: Thread, question: _Question, interrupt_id: str | None) 
     _refuse_breakpoints(thread.graph)
     split_tool_nodes(thread.graph)
     if current_job(None) is not None:
-        cast("Any", current.get()).steps.find_task = thread.running_task
+        cast("Any", current.get()).steps.is_graph_turn = True
     latest = await thread.state()
     start = await thread.start(latest)
     turn = start.question.id if start.question else None

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
@@ -58,8 +57,8 @@ class Run:
     skill_reads: list[Any] = field(default_factory=list)
     # In a chat turn: called with the id of a tool call before its sub-agent begins.
     on_sub_agent: Callable[[str], Awaitable[None]] | None = None
-    # In a chat turn: gives the tool call with this id its own idempotency key.
-    own_key: Callable[[str], AbstractContextManager[object]] = nullcontext
+    # In a chat turn: runs the tool call with this id, and gives it its own idempotency key.
+    run_call: Callable[[str, Callable[[], Awaitable[Any]]], Awaitable[Any]] | None = None
     # In a chat turn: shortens a request that the provider has refused.
     abridger: Abridger[Any] | None = None
     # One future for each of its tool calls that is still running.

@@ -74,9 +74,12 @@ async def _invoke(tool: Any, context: Any, arguments: str) -> Any:
     is_agent = getattr(tool, "_is_agent_tool", False)
     call = Call(run, context.tool_call_id, not is_agent or bool(run.parent and run.parent.has_effects))
 
+    async def run_tool() -> Any:
+        return await _resolve(tool.on_invoke_tool(context, arguments))
+
     async def invoke() -> Any:
-        with setting(current_call, call), run.own_key(call.id):
-            result = await _resolve(tool.on_invoke_tool(context, arguments))
+        with setting(current_call, call):
+            result = await (run.run_call(call.id, run_tool) if run.run_call else run_tool())
         if call.failure is not None:
             raise call.failure
         return result

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import re
 import threading
 import weakref
 from collections import deque
@@ -27,9 +28,9 @@ from snakepit.integrations._run_inputs import (
     DEPTH_MAX,
     GUESSABLE_NAME,
     SCALARS,
+    SECRET_NAME,
     SEQUENCES,
     attributes,
-    is_secret_field,
     is_text,
 )
 from snakepit.integrations._run_inputs import digest as _digest
@@ -41,6 +42,8 @@ _ABSENT: Final = ""
 _WITHHELD: Final = "withheld"
 # Stands for the digest of an excluded field, from which its value could be guessed.
 _EXCLUDED: Final = "excluded"
+# A replay needs the fields that are only about a secret, such as `password_attempts`.
+_SHORT_SECRET: Final = re.compile(f"(?:{GUESSABLE_NAME.pattern})$", GUESSABLE_NAME.flags)
 _HINT: Final = "keep state in the session, or as plain data in deps that start out equal in every attempt"
 
 
@@ -287,11 +290,11 @@ def _is_same_object(old: _Node, new: _Node) -> bool:
 def _is_secret(node: _Node, path: list[Any]) -> bool:
     if node.has_secret or issubclass(type(node.value), Secret | SecretStr | SecretBytes):
         return True
-    if issubclass(type(node.value), int | float):
-        # A replay needs counters such as `password_attempts`.
-        found = GUESSABLE_NAME.search(path[-1]) if path and type(path[-1]) is str else None
-        return type(node.value) is not bool and found is not None and found.end() == len(path[-1])
-    return node.value is not None and any(is_secret_field(key, node.value) for key in path)
+    if node.value is None or type(node.value) is bool:
+        return False
+    # Counts of tokens are numbers, and so are some short secrets.
+    patterns = [_SHORT_SECRET] if issubclass(type(node.value), int | float) else [_SHORT_SECRET, SECRET_NAME]
+    return any(type(key) is str and it.search(key) for key in path for it in patterns)
 
 
 def _change(old: _Node, new: _Node, path: list[Any]) -> Change:

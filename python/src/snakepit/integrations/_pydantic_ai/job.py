@@ -154,8 +154,10 @@ class JobRun(Run):
         response = self.load_response(stored, has_run=self.is_response_live)
         if not self.is_response_live:
             self._ledger.replay(ctx, "model", stored.get("effects", {}))
-            self._ledger.usage.claim(ai.RunUsage() + response.usage)
-        self._ledger.usage.claim(ai.RunUsage(requests=1))
+        # pydantic-ai counts these when it adds the response to the run's messages.
+        usage = ai.RunUsage(requests=1) + (ai.RequestUsage() if self.is_response_live else response.usage)
+        messages, time = ctx.messages, response.timestamp
+        self._ledger.usage.expect(usage, lambda: any(it.timestamp == time for it in reversed(messages)))
         return response
 
     async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:

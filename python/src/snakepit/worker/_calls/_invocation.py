@@ -15,7 +15,7 @@ from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
 from snakepit._client._workflow_transport import WorkflowTransport
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
-from snakepit._running import StopRequest, Stream, agent_call_key, current, workflow_step
+from snakepit._running import StopRequest, Stream, agent_calls, current, workflow_step
 from snakepit._signals import SignalWait
 from snakepit._transport import _trace_context
 from snakepit._transport._methods import AsyncTransport, Metadata, Method, Transport
@@ -179,8 +179,8 @@ class Invocation:
 
     def step_idempotency_key(self, *, is_read: bool = False) -> str | None:
         """The key of the calling step or agent's tool call, if that has its own. Only for jobs."""
-        key, call = self._step_key(is_read=is_read), agent_call_key.get()
-        return call[1] if call is not None and call[0] == key else key
+        key, calls = self._step_key(is_read=is_read), agent_calls.get()
+        return calls[-1].key if calls and calls[-1].enclosing_key == key else key
 
     def _step_key(self, *, is_read: bool) -> str | None:
         if (step := workflow_step.get()) is not None:

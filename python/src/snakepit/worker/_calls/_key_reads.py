@@ -101,7 +101,7 @@ class KeyReads:
 
     def _record(self, run: StepRun) -> Steps[None]:
         runs = self._runs
-        prefix = (b"" if run.parent is None else run.parent.effect_key) + run.scope + run.name.encode()
+        prefix = (b"" if run.parent is None else run.parent.effect_key) + run.name.encode()
         if (keys := self._keys.get(prefix)) is None:
             keys = self._keys[prefix] = yield from self._load(prefix)
         if run.effect_key in keys:

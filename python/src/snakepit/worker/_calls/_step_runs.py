@@ -17,7 +17,7 @@ from snakepit._client._draft import Operation
 from snakepit._client._transaction import AsyncTransaction, Transaction
 from snakepit._proto.snakepit_bridge_pb2 import ToolError, WorkflowSuspension
 from snakepit._proto.worker_v1_pb2 import JobAttempt
-from snakepit._running import agent_call_key, current
+from snakepit._running import agent_calls, current
 from snakepit._tools import _scopes
 from snakepit._tools._durable import mark_final
 from snakepit._transport._methods import A, Method, Q
@@ -65,8 +65,6 @@ class StepRun:
     siblings: Calls
     # The source of its idempotency key. It differs from `key` only if an agent repeats a tool's call.
     effect_key: bytes = b""
-    # The part of an agent's turn that has made it. A retry skips finished parts, so each numbers its calls.
-    scope: bytes = b""
     children: Calls = field(default_factory=Calls)
     writes: StepWrites = field(default_factory=StepWrites)
     # The other sessions that it has read.
@@ -151,8 +149,10 @@ class StepRuns:
         self.awaited: set[str] = set()
         # Set by `chat_turn`. A wait would block the chat, and take the answer so far off the page.
         self.is_chat_turn = False
-        # Set by a LangGraph turn: identifies the calling node's task, if a retry would resume that task.
-        self.find_task: Callable[[], str] | None = None
+        # Set once a LangGraph turn has begun. Without one, a retry doesn't resume a graph.
+        self.is_graph_turn = False
+        # For the finished tool calls of a turn: the keys and effect keys of their steps, in hex.
+        self.agent_steps: dict[bytes, list[list[str]]] = {}
         # When the job last yielded an item or finished a tool.
         self.active_at = 0.0
 
@@ -176,14 +176,12 @@ class StepRuns:
         if each_call and parent is not None:
             # A replay of the parent skips this call, which must not renumber the calls outside it.
             first_key, effect_key = nested_key(parent.key, digest), nested_key(parent.effect_key, digest)
-        # The steps of integrations have no origin, and keys of their own.
-        scope = self._scope() if each_call and origin is not None and self.safe_defaults else b""
-        if scope:
-            first_key, effect_key = nested_key(scope, first_key), nested_key(scope, effect_key)
+        # The steps of integrations have no origin, and their keys name their tool call.
+        callers = agent_calls.get() if each_call and origin is not None else ()
         if origin is None or not self.safe_defaults:
             origin = Origin()
         with self._lock:
-            run = StepRun(first_key, parent, name, self.calls, scope=scope)
+            run = StepRun(first_key, parent, name, self.calls)
             first = self._origins.get(first_key, origin)
             if first.code != origin.code or (first != origin and not each_call):
                 problem = f"two functions are both the step {name}, so one could get the other's result"
@@ -197,12 +195,14 @@ class StepRuns:
             run.siblings.add(run.effect_key)
         for outer in enclosing_steps():
             outer.nested_keys.append(run.key)
+        for caller in callers:
+            caller.steps.append(run)
         return run
 
-    def _scope(self) -> bytes:
-        if (call := agent_call_key.get()) is not None:
-            return call[1].encode()
-        return b"" if self.find_task is None else self.find_task().encode()
+    def skip(self, key: bytes, effect_key: bytes) -> None:
+        """Count a finished call that this attempt won't repeat."""
+        self.claim(key)
+        self.calls.add(effect_key)
 
     def begin_retry(self, run: StepRun) -> None:
         """Prepare another try of a step. Like a later attempt, it replays the nested steps that finished."""
@@ -238,8 +238,6 @@ class StepRuns:
         if each_call and run.parent is not None:
             parents = (run.parent.key, *run.parent.former_keys)
             digests = [nested_key(parent, digest) for digest in digests for parent in parents]
-        if run.scope:
-            digests = [nested_key(run.scope, digest) for digest in digests]
         keys = (_numbered(digest, run.number) for digest in digests[:_FORMER_KEYS_MAX])
         run.former_keys = [key for key in keys if key not in self._keys]
 

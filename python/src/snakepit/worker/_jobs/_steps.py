@@ -433,12 +433,10 @@ class _Call:
         self._runs.set_former_keys(run, digests + others, each_call=self._each_call)
         if step.each_call is None:
             others += _former_records.digests(self._values, *call) - {self._digest}
-        is_nested = run.parent is not None or run.scope
-        if self._runs.safe_defaults and not step.each_call and is_nested and run.number == 1:
+        if self._runs.safe_defaults and not step.each_call and run.parent is not None and run.number == 1:
             # A nested call has another key if it shares its result. A step can gain `each_call=False`, and
             # workers of 0.10.0 store shared results for steps without that option.
-            shared = self._digest
-            others.append(shared if self._each_call or not run.parent else nested_key(run.parent.key, shared))
+            others.append(self._digest if self._each_call else nested_key(run.parent.key, self._digest))
         for key in dict.fromkeys([*run.former_keys, *others]):
             if self._each_call and self._runs.is_taken(key):
                 continue

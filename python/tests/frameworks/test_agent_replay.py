@@ -158,7 +158,7 @@ def test_credentials_in_deps_are_not_stored(caplog: pytest.LogCaptureFixture) ->
     tracker = Tracker(notes, "job")
     notes.update(_token="hunter2", logins=[{"Authorization": "hunter2"}], cost_per_token=2)
     notes.update(urls={HttpUrl("https://ann:hunter2@example.com")}, login=Login("ann", "hunter2"))
-    notes.update(pin=2468, signing_key="hunter2", password_attempts=1, password_stage="sent")
+    notes.update(pin=2468, signing_key="hunter2", password_attempts=1, pincode=560001)
     changes = tracker.changes()
     assert "hunter2" not in str(changes)
 
@@ -166,7 +166,7 @@ def test_credentials_in_deps_are_not_stored(caplog: pytest.LogCaptureFixture) ->
     replay = Tracker(restored, "job")
     replay.replay("login", changes)
     replay.settle()
-    assert restored == {"_token": None, "cost_per_token": 2, "password_attempts": 1, "password_stage": "sent"}
+    assert restored == {"_token": None, "cost_per_token": 2, "password_attempts": 1, "pincode": 560001}
     assert "looks like a credential" in caplog.text
 
 

@@ -446,6 +446,7 @@ def test_law_4_the_steps_of_two_calls_both_run(stage, mode, second):
     assert stage.answer(stage.start(mode, advance_s=410)) == ANSWER
     assert [to for to, _ in stage.paid] == ["ann", second]
     assert len({key for _, key in stage.paid}) == 2
+    assert "unused" not in stage.reasons()
 
 
 # --- 5. An agent can do in a workflow what it does in a plain call ---

@@ -25,6 +25,7 @@ from langchain_core.runnables import ConfigurableField
 from langchain_core.tools import tool as as_tool
 from langgraph.func import task
 from langgraph.graph import START, MessagesState, StateGraph
+from langgraph.graph.message import REMOVE_ALL_MESSAGES
 from langgraph.types import RetryPolicy, Send, interrupt
 from openai import LengthFinishReasonError, RateLimitError
 from pydantic import BaseModel, ValidationError
@@ -294,6 +295,19 @@ def test_parallel_requests_do_not_mix_their_words(are_drafts):
         job = session.submit("turn", content="Go")
         assert job.result() == ("Done" if are_drafts else "a0 a1 a2 b0 b1 b2 Done")
         assert re.fullmatch("(a0 a1 a2 |b0 b1 b2 )+Done", "".join(job.stream()))
+
+
+@pytest.mark.parametrize("update", [[], [RemoveMessage(id=REMOVE_ALL_MESSAGES), HumanMessage("A summary")]])
+def test_a_graph_that_keeps_no_answer_has_the_streamed_text_as_its_result(provider, update):
+    agent = create_agent(chat_model("chat", provider.url))
+
+    async def ask(state):
+        answered = await agent.ainvoke(state)
+        return answered if update else {}
+
+    builder = StateGraph(MessagesState).add_sequence([ask, ("compact", lambda _: {"messages": update})])
+    with serving(builder.add_edge(START, "ask").compile(SnakepitSaver())) as (_, session):
+        assert session.submit("turn", content="Go").result() == ANSWER
 
 
 def test_a_cut_stream_is_not_cached(provider):

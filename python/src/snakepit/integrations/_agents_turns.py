@@ -7,7 +7,7 @@ import dataclasses
 import itertools
 import json
 import re
-from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
@@ -69,7 +69,7 @@ async def stream_turn(
         return
     settings = Settings(require_stream_end=require_stream_end, is_turn=True)
     run = Run(settings=settings, is_recorded=False, on_sub_agent=turn.keep_call)
-    run.run_call = lambda call_id, function: run_call_async(call_id, turn.calls(), function)
+    run.run_call = lambda call_id, tool: run_call_async(call_id, turn.calls(), tool, turn.records)
     run.abridger = _Items(turn.items[0] if turn.items else question)
     if interrupt_id is not None:
         run.approved_id = await turn.decide(int(interrupt_id.rpartition("/")[2]), is_approved=content is True)
@@ -150,6 +150,8 @@ class _Turn:
         self._is_resuming = False
         # The ids of the calls that need approval.
         self.asked: set[str | None] = set()
+        # Writes that precede the next results. Inside a tool, a stop or its timeout could lose its result.
+        self.records: list[Callable[[], Awaitable[None]]] = []
         self._session = session
         self._lock = asyncio.Lock()
 
@@ -186,6 +188,8 @@ class _Turn:
         async with self._lock:
             if self._write_error is not None:
                 raise self._write_error
+            while self.records:
+                await self.records.pop()()
             new, self._saved = self.items[self._saved : end], max(self._saved, end)
             try:
                 await self._session.add_items(new)

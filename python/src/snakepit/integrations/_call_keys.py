@@ -14,7 +14,7 @@ import hashlib
 import itertools
 import json
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 from snakepit._client._scope import Steps
 from snakepit._proto.session_v1_pb2 import StepResult
@@ -23,9 +23,9 @@ from snakepit._tools._durable import current_job
 from snakepit._values import _encoding
 from snakepit.errors import SnakepitError
 from snakepit.integrations._agent_steps import setting
+from snakepit.worker._calls._key_reads import RECORD
 
 T = TypeVar("T")
-_RECORD: Final = "steps of a tool call"
 
 
 class Requested(NamedTuple):
@@ -58,18 +58,28 @@ def run_call(call_id: str, turn: Iterable[Requested | Ended], function: Callable
 
 
 async def run_call_async(
-    call_id: str, turn: Iterable[Requested | Ended], function: Callable[[], Awaitable[T]]
+    call_id: str,
+    turn: Iterable[Requested | Ended],
+    function: Callable[[], Awaitable[T]],
+    deferred: list[Callable[[], Awaitable[None]]] | None = None,
 ) -> T:
-    """See `run_call`."""
+    """See `run_call`. With `deferred`, the caller stores the record, before it saves the call's result."""
     if current_job(None) is None or not has_safe_defaults():
         return await function()
     call = _Call(call_id, turn)
     send = call.job.callbacks.async_session(call.job)._sender.run
+
+    async def record() -> None:
+        with contextlib.suppress(SnakepitError):
+            await send(call.record())
+
     await send(call.skip_finished())
     with call.running():
         result = await function()
-    with contextlib.suppress(SnakepitError):
-        await send(call.record())
+    if deferred is None:
+        await record()
+    else:
+        deferred.append(record)
     return result
 
 
@@ -98,15 +108,17 @@ class _Call:
             if key not in runs.agent_steps and runs.stored.has_earlier_steps:
                 found = yield from runs.stored.get(key)
                 runs.agent_steps[key] = [] if found is None else _encoding.decode(found.value, None)
-            for step_key, effect_key in runs.agent_steps.get(key, ()):
-                runs.skip(bytes.fromhex(step_key), bytes.fromhex(effect_key))
+            for name, step_key, effect_key in runs.agent_steps.get(key, ()):
+                runs.skip(name, bytes.fromhex(step_key), bytes.fromhex(effect_key))
 
     def record(self) -> Steps[None]:
         runs = self.job.steps
-        keys = [[it.key.hex(), it.effect_key.hex()] for it in self._state.steps if runs.is_taken(it.key)]
+        used = (it for it in self._state.steps if runs.is_taken(it.key))
+        keys = [[it.name, it.key.hex(), it.effect_key.hex()] for it in used]
         runs.agent_steps[self._record_key] = keys
         if keys:
-            yield from runs.stored.put(self._record_key, _RECORD, StepResult(value=_encoding.encode(keys)[0]))
+            # A job's timeline leaves out the steps with this name.
+            yield from runs.stored.put(self._record_key, RECORD, StepResult(value=_encoding.encode(keys)[0]))
 
     def _digest(self, *parts: str) -> bytes:
         return hashlib.sha256(json.dumps([self._outer_key, *parts]).encode()).digest()

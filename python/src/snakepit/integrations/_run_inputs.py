@@ -39,7 +39,7 @@ SECRET_NAME: Final = re.compile(
     r"(?i)(token|jwt|secrets?|password|(api|access|secret|private).?key|authorization|cookies?|credentials?)$"
 )
 # More secrets. Most are short enough to be guessed from a digest, even as numbers.
-GUESSABLE_NAME: Final = re.compile(
+_GUESSABLE_NAME: Final = re.compile(
     r"pass(word|wd|phrase|code)|(^|[_-])(pwd|pin|otp|cvv|cvc)(_?code)?$|(signing|encryption).?key$",
     re.IGNORECASE,
 )
@@ -269,7 +269,9 @@ def is_secret_field(name: object, value: object) -> bool:
     """Whether the name of a field or a key marks its value as a secret."""
     if type(name) is not str or type(value) is bool:
         return False
-    return bool(GUESSABLE_NAME.search(name) or (type(value) not in (int, float) and SECRET_NAME.search(name)))
+    return bool(
+        _GUESSABLE_NAME.search(name) or (type(value) not in (int, float) and SECRET_NAME.search(name))
+    )
 
 
 def _has_names(fields: Mapping[Any, Any]) -> bool:

@@ -226,6 +226,8 @@ class _Answer(RequestGuard):
         # Parallel requests would mix their words, so only one is live. The others appear once they are saved.
         self._live: str | None = None
         self._held: set[str | None] = set()
+        # Those that the graph itself has saved at some point, unlike a subgraph.
+        self._saved: set[str] = set()
         self._partial: dict[str | None, str] = {}
         self._tool_results: list[BaseMessage] = []
         # The id of the message that each request streams, and those that have failed.
@@ -239,7 +241,7 @@ class _Answer(RequestGuard):
     def saved_texts(self) -> list[str]:
         """The texts of the turn in the latest state. Empty if the graph keeps no answers."""
         messages = self._messages[()]
-        is_removed = messages and not self._known <= ids_of(messages)
+        is_removed = question_indexes(messages) and not self._saved <= ids_of(messages)
         texts = [str(it.text) for it in messages if isinstance(it, AIMessage) and it.text]
         return texts or ([""] if is_removed else [])
 
@@ -313,6 +315,7 @@ class _Answer(RequestGuard):
         if not namespace:
             # The step is over, so whatever isn't in this state is not meant to be saved.
             self._messages, self._partial = {}, {}
+            self._saved |= ids_of([it for it in messages if isinstance(it, AIMessage)])
         self._messages[namespace] = messages
         return text
 

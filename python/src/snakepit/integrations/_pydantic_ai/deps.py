@@ -26,7 +26,6 @@ from snakepit.integrations._pydantic_ai.fidelity import cannot_replay, warn_earl
 from snakepit.integrations._pydantic_ai.results import STORING_ERRORS, UNSTORABLE, exact_copy
 from snakepit.integrations._run_inputs import (
     DEPTH_MAX,
-    GUESSABLE_NAME,
     SCALARS,
     SECRET_NAME,
     SEQUENCES,
@@ -42,8 +41,10 @@ _ABSENT: Final = ""
 _WITHHELD: Final = "withheld"
 # Stands for the digest of an excluded field, from which its value could be guessed.
 _EXCLUDED: Final = "excluded"
-# A replay needs the fields that are only about a secret, such as `password_attempts`.
-_SHORT_SECRET: Final = re.compile(f"(?:{GUESSABLE_NAME.pattern})$", GUESSABLE_NAME.flags)
+# A replay loses what matches, so this is narrower than the rule for digests, which has `pwd` and `pincode`.
+_SHORT_SECRET: Final = re.compile(
+    r"(?i)(^pin|(^|_)(otp|cvv|cvc)|pass(word|wd|phrase|code)|(signing|encryption).?key)$"
+)
 _HINT: Final = "keep state in the session, or as plain data in deps that start out equal in every attempt"
 
 

@@ -151,7 +151,7 @@ class StepRuns:
         self.is_chat_turn = False
         # Set once a LangGraph turn has begun. Without one, a retry doesn't resume a graph.
         self.is_graph_turn = False
-        # For the finished tool calls of a turn: the keys and effect keys of their steps, in hex.
+        # For the finished tool calls of a turn: the name, key and effect key of each of their steps.
         self.agent_steps: dict[bytes, list[list[str]]] = {}
         # When the job last yielded an item or finished a tool.
         self.active_at = 0.0
@@ -199,10 +199,11 @@ class StepRuns:
             caller.steps.append(run)
         return run
 
-    def skip(self, key: bytes, effect_key: bytes) -> None:
+    def skip(self, name: str, key: bytes, effect_key: bytes) -> None:
         """Count a finished call that this attempt won't repeat."""
         self.claim(key)
         self.calls.add(effect_key)
+        self.trail.finished.setdefault(key, (name, True))
 
     def begin_retry(self, run: StepRun) -> None:
         """Prepare another try of a step. Like a later attempt, it replays the nested steps that finished."""

@@ -16,6 +16,7 @@ from snakepit import (
     AsyncSession,
     AsyncTransaction,
     RetryLater,
+    _running,
     current_job,
     durable,
     errors,
@@ -431,7 +432,9 @@ def test_law_4_each_call_has_its_own_idempotency_key(stage, mode):
 
 @every_mode
 @pytest.mark.parametrize("second", ["ann", "bob"])
-def test_law_4_the_steps_of_two_calls_both_run(stage, mode, second):
+def test_law_4_the_steps_of_two_calls_both_run(stage, mode, second, caplog, monkeypatch):
+    monkeypatch.setattr(_running, "_warned", {})
+
     @step
     async def transfer(to: str) -> None:
         stage.paid.append((to, current_job().idempotency_key))
@@ -446,7 +449,7 @@ def test_law_4_the_steps_of_two_calls_both_run(stage, mode, second):
     assert stage.answer(stage.start(mode, advance_s=410)) == ANSWER
     assert [to for to, _ in stage.paid] == ["ann", second]
     assert len({key for _, key in stage.paid}) == 2
-    assert "unused" not in stage.reasons()
+    assert "unused" not in caplog.text
 
 
 # --- 5. An agent can do in a workflow what it does in a plain call ---

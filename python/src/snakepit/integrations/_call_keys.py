@@ -3,8 +3,8 @@
 Ids change whenever the model is asked again or a graph starts over. So a key depends only on the tool, the
 arguments and the number of equal calls in the turn, and a repeated call takes over a failed one's key.
 
-Equal calls of a step are numbered, but a retry skips the tool calls that have finished. So each tool call
-stores which step keys it has used, and later ones leave those out.
+Equal calls of a step are numbered, but a retry skips the tool calls that have finished. So each call of the
+Agents SDK stores which step keys it has used, and later ones leave those out. LangGraph has `_task_steps`.
 """
 
 from __future__ import annotations
@@ -43,27 +43,20 @@ class Ended(NamedTuple):
     has_failed: bool
 
 
-def run_call(call_id: str, turn: Iterable[Requested | Ended], function: Callable[[], T]) -> T:
-    """Run one call of a turn. In a job that 0.10.0 has submitted, it keeps the job's key."""
+def own_key(call_id: str, turn: Iterable[Requested | Ended]) -> contextlib.AbstractContextManager[None]:
+    """The scope of one call of a turn. In a job that 0.10.0 has submitted, it keeps the job's key."""
     if current_job(None) is None or not has_safe_defaults():
-        return function()
-    call = _Call(call_id, turn)
-    send = call.job.callbacks.session(call.job)._sender.run
-    send(call.skip_finished())
-    with call.running():
-        result = function()
-    with contextlib.suppress(SnakepitError):
-        send(call.record())
-    return result
+        return contextlib.nullcontext()
+    return _Call(call_id, turn).running()
 
 
 async def run_call_async(
     call_id: str,
     turn: Iterable[Requested | Ended],
     function: Callable[[], Awaitable[T]],
-    deferred: list[Callable[[], Awaitable[None]]] | None = None,
+    deferred: list[Callable[[], Awaitable[None]]],
 ) -> T:
-    """See `run_call`. With `deferred`, the caller stores the record, before it saves the call's result."""
+    """Run a call with its `own_key`. Before it saves the result, the caller must run what is `deferred`."""
     if current_job(None) is None or not has_safe_defaults():
         return await function()
     call = _Call(call_id, turn)
@@ -76,10 +69,7 @@ async def run_call_async(
     await send(call.skip_finished())
     with call.running():
         result = await function()
-    if deferred is None:
-        await record()
-    else:
-        deferred.append(record)
+    deferred.append(record)
     return result
 
 

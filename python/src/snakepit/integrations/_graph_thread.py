@@ -93,6 +93,12 @@ class Thread:
                 checkpoints.append(checkpoint)
         return checkpoints
 
+    async def latest_checkpoint(self, namespace: str) -> CheckpointTuple | None:
+        """That of the graph, or of one run of a subgraph."""
+        address = {"thread_id": self.config["configurable"]["thread_id"], "checkpoint_ns": namespace}
+        found: CheckpointTuple | None = await self._checkpoint({"configurable": address})
+        return found
+
     async def _latest_input(self) -> StateSnapshot | None:
         options = {"filter": {"source": "input"}, "limit": 1}
         if self.is_async:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-import functools
 import inspect
 import sys
 from collections.abc import Iterator, Sequence
@@ -25,7 +24,7 @@ from langgraph.pregel import Pregel
 from snakepit._running import current
 from snakepit._tools._durable import current_job
 from snakepit.errors import Refused
-from snakepit.integrations._call_keys import Ended, Requested, run_call, run_call_async
+from snakepit.integrations._call_keys import Ended, Requested, own_key
 from snakepit.integrations._graph_thread import messages_of, question_indexes
 
 # `wrap_tool_call` is public, but a task's identity is its position, and that hook runs in no fixed order.
@@ -57,18 +56,19 @@ def _give_keys(node: Any) -> None:
     run, run_async = node._run_one, node._arun_one
 
     def run_one(call: Any, shape: str, runtime: Any) -> Any:
-        function = functools.partial(run, call, shape, runtime)
-        return run_call(call["id"], _calls_in(runtime), function) if _is_turn() else function()
+        with _scope_of(call, runtime):
+            return run(call, shape, runtime)
 
     async def run_one_async(call: Any, shape: str, runtime: Any) -> Any:
-        function = functools.partial(run_async, call, shape, runtime)
-        return await (run_call_async(call["id"], _calls_in(runtime), function) if _is_turn() else function())
+        with _scope_of(call, runtime):
+            return await run_async(call, shape, runtime)
 
     node._run_one, node._arun_one = run_one, run_one_async
 
 
-def _is_turn() -> bool:
-    return current_job(None) is not None and bool(cast("Any", current.get()).steps.is_graph_turn)
+def _scope_of(call: Any, runtime: Any) -> contextlib.AbstractContextManager[None]:
+    is_turn = current_job(None) is not None and cast("Any", current.get()).steps.is_graph_turn
+    return own_key(call["id"], _calls_in(runtime)) if is_turn else contextlib.nullcontext()
 
 
 def _calls_in(runtime: Any) -> Iterator[Requested | Ended]:

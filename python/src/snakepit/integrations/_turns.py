@@ -43,6 +43,7 @@ from snakepit.integrations._job_turn import is_stopped, remainder, turn_key
 from snakepit.integrations._model_requests import RequestGuard
 from snakepit.integrations._providers import planning_retries
 from snakepit.integrations._run_inputs import RunInputs, block
+from snakepit.integrations._task_steps import follow_turn
 from snakepit.integrations._tool_calls import split_tool_nodes
 
 _INPUTS: Final = "snakepit_inputs"
@@ -341,6 +342,7 @@ async def _begin(thread: Thread, question: _Question, interrupt_id: str | None) 
     start = await thread.start(latest)
     turn = start.question.id if start.question else None
     if interrupt_id is not None:
+        await follow_turn(thread, turn, is_resumed=True)
         return await resume_input(thread, latest, turn, interrupt_id, question.content), start.earlier
     # `latest` includes the writes of an unfinished step. A new input drops them, and starts from `saved`.
     saved = await thread.state(latest.config) if latest.tasks else latest
@@ -348,6 +350,7 @@ async def _begin(thread: Thread, question: _Question, interrupt_id: str | None) 
     # A graph at its start has the input of a later turn.
     if start.question and (turn or "").startswith(own) and START not in saved.next:
         question.check(start.question, has_ended=not saved.next)
+        await follow_turn(thread, turn, is_resumed=True)
         return None, start.earlier
     messages = messages_of(saved.values)
     added = await thread.unfinished(latest, messages)
@@ -358,4 +361,5 @@ async def _begin(thread: Thread, question: _Question, interrupt_id: str | None) 
             removed = [RemoveMessage(id=message.id) for message in messages[first:end]]
             added = added if end < len(messages) else []
     message = question.message(f"{own}{uuid4().hex[:8]}")
+    await follow_turn(thread, message.id, is_resumed=False)
     return {"messages": [*removed, *added, message]}, ids_of(messages + added)

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
 from snakepit._client._draft import Operation
+from snakepit._client._scope import Steps
 from snakepit._client._transaction import AsyncTransaction, Transaction
 from snakepit._proto.snakepit_bridge_pb2 import ToolError, WorkflowSuspension
 from snakepit._proto.worker_v1_pb2 import JobAttempt
@@ -151,7 +152,9 @@ class StepRuns:
         self.is_chat_turn = False
         # Set once a LangGraph turn has begun. Without one, a retry doesn't resume a graph.
         self.is_graph_turn = False
-        # For the finished tool calls of a turn: the name, key and effect key of each of their steps.
+        # For each thread with such a turn: what to store before a step returns.
+        self.recorders: dict[str, Callable[[StepRun], Steps[None]]] = {}
+        # For the finished tool calls of an Agents SDK turn: the name, key and effect key of their steps.
         self.agent_steps: dict[bytes, list[list[str]]] = {}
         # When the job last yielded an item or finished a tool.
         self.active_at = 0.0

@@ -416,7 +416,7 @@ class _Call:
         if stored is None and self._runs.stored.has_earlier_steps:
             stored = yield from self._find_former(is_async=is_async)
         if stored is not None:
-            self._note_finished(is_replayed=True)
+            yield from self._note_finished(is_replayed=True)
         elif self._job is not None:
             yield from _hazards.before_step(self._job)
         return stored
@@ -520,7 +520,7 @@ class _Call:
         """Returns the result of a concurrent call, if that was first."""
         sources = _step_sources.of_result(self._run, result)
         existed = yield from self._runs.stored.put(self._run.key, self._step.name, result, sources=sources)
-        self._note_finished(is_replayed=False)
+        yield from self._note_finished(is_replayed=False)
         return (yield from _step_sources.load(self._runs, self._run.key)) if existed else None
 
     def _put_with_writes(self, result: pb.StepResult) -> Steps[None]:
@@ -529,15 +529,17 @@ class _Call:
             packed = self._run.writes.pack(result, self._draft)
             sources = _step_sources.of_result(self._run, packed)
             yield from self._runs.stored.put(self._writes_key, self._step.name, packed, sources=sources)
-            self._note_finished(is_replayed=False)
+            yield from self._note_finished(is_replayed=False)
         except (Invalid, Exhausted):
             # The commit may still fit, so this is no reason to fail the job.
             self._warn(
                 "exceeds a limit for steps with its changes, so it is not stored and runs in every attempt"
             )
 
-    def _note_finished(self, *, is_replayed: bool) -> None:
+    def _note_finished(self, *, is_replayed: bool) -> Steps[None]:
         self._runs.trail.finished.setdefault(self._run.key, (self._step.name, is_replayed))
+        for record in [*self._runs.recorders.values()] if self._each_call else ():
+            yield from record(self._run)
 
     def _warn(self, problem: str) -> None:
         hint = "move side effects that must not be repeated into a step of their own"

@@ -66,10 +66,13 @@ async def chat_turn(
     stop = options.pop("cancellation_token", None) or ai.CancellationToken()
     options["capabilities"] = with_steps(agent, options.get("capabilities"))
     events = _Events(await attempt.run(cancellation_token=stop, **options))
-    chunks = attempt.adapter.transform_stream(
-        events.read(), on_complete=results.append, on_cancel=results.append
-    )
-    watcher = asyncio.create_task(_cancel_on_stop(stop))
+
+    async def keep(result: ai.AgentRunResult[Any] | ai.RunCancelled) -> None:
+        """The adapter would call a sync function on a thread."""
+        results.append(result)
+
+    chunks = attempt.adapter.transform_stream(events.read(), on_complete=keep, on_cancel=keep)
+    watcher = asyncio.create_task(_cancel_on_stop(attempt, stop))
     try:
         async for chunk in chunks:
             if events.error is not None or chunk.type == "error":  # type: ignore[attr-defined]
@@ -152,6 +155,7 @@ class _Events:
             await close_async(self._events)
 
 
-async def _cancel_on_stop(token: ai.CancellationToken) -> None:
+async def _cancel_on_stop(attempt: Attempt, token: ai.CancellationToken) -> None:
     await until_stopped(asyncio.Event().wait())
+    await attempt.recorder.stop_reading()
     token.cancel()

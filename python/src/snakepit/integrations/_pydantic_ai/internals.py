@@ -6,7 +6,7 @@ import contextlib
 import copy
 import functools
 import pkgutil
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import Any, Final
 
@@ -36,6 +36,7 @@ _NAMES: Final = {
     "pydantic_ai._run_context:EventStreamBuffer.waiters": "see an event in the task that emits it",
     "pydantic_ai.capabilities:AbstractCapability._has_on_model_request_error": "let hooks see errors first",
     "pydantic_ai.models:StreamedResponse._finished": "tell a stream that was cut from one that wasn't read",
+    "pydantic_ai.models:StreamedResponse._get_event_iterator": "merge tokens before the run gets them",
 }
 _MCP_NAMES: Final = {
     "pydantic_ai.mcp:MCPToolset._enter_lock": "give a run's session its own lock",
@@ -98,6 +99,18 @@ def is_cut(stream: Any) -> bool:
     # Chat Completions fill in a missing reason, and ignore one in a chunk without a delta.
     is_chat = any(it.__name__ == "OpenAIStreamedResponse" for it in type(stream).__mro__)
     return bool(stream.finish_reason == ("stop" if is_chat else None))
+
+
+def wrap_provider_events(stream: Any, wrap: Callable[[AsyncIterator[Any]], AsyncIterator[Any]]) -> None:
+    """Pass the events of one response through a function, unless somebody is reading them already."""
+    read = stream._get_event_iterator
+
+    def wrapped() -> AsyncIterator[Any]:
+        # The cycle would keep the response in memory.
+        del stream._get_event_iterator
+        return wrap(read())
+
+    stream._get_event_iterator = wrapped
 
 
 def discount(usage: ai.RequestUsage) -> None:

@@ -25,7 +25,7 @@ DRAFT_INTERVAL_S: Final = 0.04
 # A saturated worker produces each stream's tokens slowly. With a fixed interval, every token would become an
 # update of its own, and add to the load on the worker, the nodes and the reader.
 _UPDATES_PER_S: Final = 1000
-_DRAFT_INTERVAL_S_MAX: Final = 0.25
+DRAFT_INTERVAL_S_MAX: Final = 0.25
 
 
 class Outbox:
@@ -121,7 +121,7 @@ class Outbox:
 
     def _flush_drafts(self) -> None:
         share_s = len(self._draft_flushes) / _UPDATES_PER_S
-        self._draft_interval_s = max(DRAFT_INTERVAL_S, min(share_s, _DRAFT_INTERVAL_S_MAX))
+        self._draft_interval_s = max(DRAFT_INTERVAL_S, min(share_s, DRAFT_INTERVAL_S_MAX))
         self._are_drafts_planned = False
         # The loop is awake, so `send_item` need not wake it.
         self._woken = True

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterable, AsyncIterator
 from typing import Any
 
 import pydantic_ai as ai
-from snakepit import AsyncSession, AsyncTransaction, Transaction, durable, tool, workflow
+from snakepit import AsyncSession, AsyncTransaction, Transaction, durable, step, tool, workflow
 from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn
 
 from bench_lib.programs import agent
@@ -36,7 +36,13 @@ async def workflow_chat(session: AsyncSession, text: str) -> None:
     """Run the same turn as a workflow."""
     history = agent.load(await session.last("chat", HISTORIES["agent"]))
     result = await WORKFLOW_AGENT.run(text, message_history=history, deps=session)
-    await session.extend("chat", agent.dump(result.new_messages()))
+    await save_turn(session, agent.dump(result.new_messages()))
+
+
+@step(ignore=["messages"])
+async def save_turn(session: AsyncSession, messages: list[Any]) -> None:
+    """Add the messages of a turn. Their timestamps differ in each replay."""
+    await session.extend("chat", messages)
 
 
 @tool

@@ -6,6 +6,7 @@ import asyncio
 import base64
 import hashlib
 import secrets
+import statistics
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, TypeVar, cast
@@ -74,6 +75,8 @@ class Chats:
         self.turn_messages = 4 if op in AGENT_OPS else 2
         # How long each turn of `IDLE_OPS` has waited for its first token.
         self.first_tokens_s: list[float] = []
+        # In how many pieces each answer has arrived.
+        self.pieces: list[int] = []
 
     async def open(self, session: str) -> None:
         """Open what a chat keeps between its turns, unless it is open."""
@@ -122,6 +125,7 @@ class Chats:
             tokens.append(token)
         if "".join(tokens) != text[::-1]:
             raise ValueError("the stream differs from the answer of the model")
+        self.pieces.append(sum(map(bool, tokens)))
         if op in IDLE_OPS:
             self.first_tokens_s.append(first - started)
         return first
@@ -159,4 +163,5 @@ class Runner(steps.Runner):
             result = await load.run(clients, SteadyWindow(window))
         finally:
             await client.close()
-        return result | {"first_token_us": quantile_us(sorted(client.first_tokens_s), 0.5)}
+        first_token_us = quantile_us(sorted(client.first_tokens_s), 0.5)
+        return result | {"first_token_us": first_token_us, "pieces": statistics.median(client.pieces or [0])}

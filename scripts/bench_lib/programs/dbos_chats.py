@@ -51,8 +51,7 @@ class DbosService(ChatService):
         workflow = agent_turn if op == "agent" else chat_turn
         handle = await DBOS.start_workflow_async(workflow, op, session, text)
         async for tokens in DBOS.read_stream_async(handle.workflow_id, STREAM):
-            for token in tokens:
-                yield token
+            yield "".join(tokens)
 
     async def _handle(self, handler: str, session: str, text: str) -> object:
         if workflow := {"workflow": workflow_steps, "model": model_steps}.get(handler):

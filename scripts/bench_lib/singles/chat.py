@@ -70,7 +70,9 @@ CHATS = {"snakepit": 500, "postgres": 500, "restate": 500, "langgraph": 250, "db
 AGENTS = {"snakepit": 125, "dbos": 62, "plain": 62}
 RATIOS = "Workload | System | Result | Compared with | Its result | Ratio"
 COSTS = "Load | System | CPU of client (ms) | Servers | Workers | Total | Entries | Requests | Node (MB)"
-ADDED = "System | CPU for a turn (ms) | Added to the plain agent | Share of what DBOS adds"
+ADDED = (
+    "System | CPU for a turn (ms) | Added to the plain agent | Share of what DBOS adds | Pieces of an answer"
+)
 MERGING = (
     "Snakepit sends a turn's first token at once, and merges those that follow within 40 ms into one message."
     " With over 40 turns in a worker, that becomes 1 ms for each, up to 250 ms."
@@ -262,7 +264,11 @@ def added_costs(runs: Mapping[str, Series]) -> list[str]:
     added_ms = {name: total - totals_ms["plain"] for name, total in totals_ms.items()}
     dbos_ms = added_ms.get("dbos")
     lines = (
-        [name, f"{totals_ms[name]:.2f}", f"{added:.2f}", f"{added / dbos_ms:.0%}" if dbos_ms else "-"]
+        [
+            *(name, f"{totals_ms[name]:.2f}", f"{added:.2f}"),
+            f"{added / dbos_ms:.0%}" if dbos_ms else "-",
+            f"{runs[name].median('pieces'):.0f}",
+        ]
         for name, added in added_ms.items()
     )
     return markdown(ADDED, lines)

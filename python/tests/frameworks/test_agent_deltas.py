@@ -8,6 +8,7 @@ import random
 
 import pydantic_ai as ai
 import pytest
+from pydantic_ai.capabilities import AbstractCapability
 from pydantic_ai.models.function import FunctionModel
 
 from snakepit import AsyncTransaction, current_job, durable, testing
@@ -43,7 +44,7 @@ def by_character(events):
             yield event
 
 
-@pytest.mark.parametrize("ending", ["end", "error", "stop"])
+@pytest.mark.parametrize("ending", ["end", "error"])
 @pytest.mark.parametrize("seed", range(5))
 def test_the_run_gets_all_that_was_read_in_order(seed, ending):
     dice, read, received, closed = random.Random(seed), [], [], []
@@ -59,24 +60,13 @@ def test_the_run_gets_all_that_was_read_in_order(seed, ending):
         finally:
             closed.append(True)
 
-    async def consume(reader):
-        async for event in reader.merge(provider()):
-            for _ in range(dice.randint(0, 3)):
-                await asyncio.sleep(0)
-            received.append(event)
-
     async def main():
         reader = Reader()
-        run = asyncio.create_task(consume(reader))
-        if ending == "stop":
-            while len(read) < 30:  # noqa: ASYNC110
-                await asyncio.sleep(0)
-            await reader.stop()
-            assert not run.done()
-            run.cancel()
-        expected = {"error": ConnectionError, "stop": asyncio.CancelledError}.get(ending)
-        with pytest.raises(expected) if expected else contextlib.nullcontext():
-            await run
+        with pytest.raises(ConnectionError) if ending == "error" else contextlib.nullcontext():
+            async for event in reader.merge(provider()):
+                for _ in range(dice.randint(0, 3)):
+                    await asyncio.sleep(0)
+                received.append(event)
         await reader.close()
         assert asyncio.all_tasks() == {asyncio.current_task()}
 
@@ -86,25 +76,40 @@ def test_the_run_gets_all_that_was_read_in_order(seed, ending):
     assert closed
 
 
-@pytest.mark.parametrize("is_stopped", [False, True])
-def test_a_reader_sees_the_saved_text_even_if_the_model_falls_silent(is_stopped):
+@pytest.mark.parametrize("ending", ["silence", "stop", "token", "guard"])
+def test_the_saved_text_is_the_streamed_one(ending):
     words = [f"{number} " for number in range(50)]
-    deltas = []
+    deltas, closed = [], []
+
+    class Guard(AbstractCapability):
+        async def wrap_run_event_stream(self, _ctx, *, stream):
+            async for event in stream:
+                yield event
+                if "".join(deltas).startswith("".join(words)):
+                    return
 
     @durable(serial=True)
     async def chat(session: AsyncTransaction, request: dict) -> None:
-        has_all = asyncio.Event()
+        has_all, token = asyncio.Event(), ai.CancellationToken()
 
         async def respond(*_):
-            for word in words:
-                yield word
-            if is_stopped:
-                client.job(current_job().id).stop()
+            try:
+                for word in words:
+                    yield word
+                await asyncio.wait_for(has_all.wait(), WAIT_S)
+                if ending == "silence":
+                    return
+                # These wait for the end of a pause.
+                for word in words:
+                    yield word
+                {"stop": client.job(current_job().id).stop, "token": token.cancel}.get(ending, bool)()
                 for word in itertools.cycle(words):
                     yield word
-            await asyncio.wait_for(has_all.wait(), WAIT_S)
+            finally:
+                closed.append(True)
 
-        async for chunk in chat_turn(ai.Agent(FunctionModel(stream_function=respond)), session, request):
+        agent = ai.Agent(FunctionModel(stream_function=respond), capabilities=[Guard()] * (ending == "guard"))
+        async for chunk in chat_turn(agent, session, request, cancellation_token=token):
             if chunk["type"] == "text-delta":
                 deltas.append(chunk["delta"])
             if "".join(deltas) == "".join(words):
@@ -114,7 +119,6 @@ def test_a_reader_sees_the_saved_text_even_if_the_model_falls_silent(is_stopped)
         session = client.create_session("chat")
         session.submit("chat", request=question("1", "Count")).result()
         saved = session["chat"][-1]["parts"][0]["content"]
-    assert saved == "".join(deltas)
+    assert (saved, deltas[0], closed) == ("".join(deltas), words[0], [True])
     assert saved.startswith("".join(words))
-    assert deltas[0] == words[0]
     assert len(deltas) < len(words)

@@ -72,7 +72,7 @@ async def chat_turn(
         results.append(result)
 
     chunks = attempt.adapter.transform_stream(events.read(), on_complete=keep, on_cancel=keep)
-    watcher = asyncio.create_task(_cancel_on_stop(attempt, stop))
+    watcher = asyncio.create_task(_cancel_on_stop(stop))
     try:
         async for chunk in chunks:
             if events.error is not None or chunk.type == "error":  # type: ignore[attr-defined]
@@ -155,7 +155,6 @@ class _Events:
             await close_async(self._events)
 
 
-async def _cancel_on_stop(attempt: Attempt, token: ai.CancellationToken) -> None:
+async def _cancel_on_stop(token: ai.CancellationToken) -> None:
     await until_stopped(asyncio.Event().wait())
-    await attempt.recorder.stop_reading()
     token.cancel()

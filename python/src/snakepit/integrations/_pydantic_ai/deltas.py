@@ -8,12 +8,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+from collections import deque
 from collections.abc import AsyncIterator
 from typing import Any, Final
 
 import anyio
 import pydantic_ai as ai
-from pydantic_ai.models import Model
 from pydantic_ai.models.wrapper import WrapperModel
 
 from snakepit._tools._until_stopped import close_async
@@ -27,23 +27,21 @@ _PAUSE_PER_DELIVERY: Final = 4
 
 
 class MergingModel(WrapperModel):
-    """A model whose streams have fewer and longer deltas. `readers` has those of its open streams."""
-
-    def __init__(self, wrapped: Model, readers: set[Reader]) -> None:
-        super().__init__(wrapped)
-        self._readers = readers
+    """A model whose streams have fewer and longer deltas."""
 
     @contextlib.asynccontextmanager
     async def request_stream(self, *positional: Any, **named: Any) -> AsyncIterator[Any]:
         """Read the provider's events with a `Reader`."""
         async with self.wrapped.request_stream(*positional, **named) as stream:
-            self._readers.add(reader := Reader())
-            internals.wrap_provider_events(stream, reader.merge)
+            reader = Reader()
+            restore = internals.intercept(stream, events=reader.merge, response=reader.without_waiting_text)
             try:
                 yield stream
             finally:
-                self._readers.remove(reader)
                 await reader.close()
+                # A stream that is cut short is asked for its response after this.
+                if not reader.waiting:
+                    restore()
 
 
 class Reader:
@@ -53,84 +51,71 @@ class Reader:
     """
 
     def __init__(self) -> None:
-        # None follows the last batch.
-        self._batches: asyncio.Queue[_Batch | None] = asyncio.Queue()
-        self._latest: _Batch | None = None
-        self._task: asyncio.Task[None] | None = None
-        self._is_stopped = False
-        # Whether the run has dealt with all that was read, or will never do so.
+        # What was read, but not yet passed on.
+        self.waiting: deque[_Batch] = deque()
+        self._has_news = asyncio.Event()
         self._is_drained = asyncio.Event()
-        self._is_drained.set()
+        self._task: asyncio.Task[None] | None = None
 
     async def merge(self, events: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """The same events, with the same text, and then the same exception."""
         loop = asyncio.get_running_loop()
-        self._task = loop.create_task(self._read(events))
-        self._task.add_done_callback(self._end)
+        task = self._task = loop.create_task(self._read(events))
+        task.add_done_callback(self._end)
         due = loop.time()
-        while (batch := await self._batches.get()) is not None:
-            if not batch.is_closed.is_set() and due > loop.time():
-                timer = loop.call_at(due, batch.is_closed.set)
-                await batch.is_closed.wait()
+        while self.waiting or not task.done():
+            self._has_news.clear()
+            if not self.waiting:
+                self._is_drained.set()
+                await self._has_news.wait()
+                continue
+            may_grow = len(self.waiting) == 1 and self.waiting[0].kind is not None and not task.done()
+            if may_grow and due > loop.time():
+                timer = loop.call_at(due, self._has_news.set)
+                await self._has_news.wait()
                 timer.cancel()
-            batch.is_closed.set()
-            began = loop.time()
+            batch, began = self.waiting.popleft(), loop.time()
             yield batch.event()
             if batch.kind is not None:
                 due = loop.time() + _pause_s(loop.time() - began)
-            if self._batches.empty():
-                self._is_drained.set()
-        self._is_drained.set()
-        await self._task
+        await task
 
-    async def stop(self) -> None:
-        """Read no further, and wait until the run has all text. A stopped turn saves what was read."""
-        if not self._is_drained.is_set():
-            self._cancel()
-            await self._is_drained.wait()
+    def without_waiting_text(self, response: ai.ModelResponse) -> ai.ModelResponse:
+        """The response as far as the run has seen it, so that a stopped turn saves what it has streamed."""
+        # Before a later part, the missing text would be a gap.
+        if len(self.waiting) != 1 or self.waiting[0].kind is None or not response.parts:
+            return response
+        *others, last = response.parts
+        if isinstance(last, ai.TextPart | ai.ThinkingPart):
+            last = dataclasses.replace(last, content=last.content.removesuffix(self.waiting[0].text()))
+        return dataclasses.replace(response, parts=[*others, last])
 
     async def close(self) -> None:
         """End the reading task, before the provider's response is closed."""
-        self._cancel()
-        self._is_drained.set()
-        if self._task is not None and not self._task.done():
+        if self._task is not None and self._task.cancel():
             with anyio.CancelScope(shield=True):
                 await asyncio.wait([self._task])
-
-    def _cancel(self) -> None:
-        if self._task is not None and not self._is_stopped:
-            self._is_stopped = True
-            self._task.cancel()
-            self._close_batch()
 
     async def _read(self, events: AsyncIterator[Any]) -> None:
         try:
             async for event in events:
-                kind, latest = _kind_of_text(event), self._latest
-                if latest is not None and kind == latest.kind and not latest.is_closed.is_set():
-                    latest.events.append(event)
+                kind = _kind_of_text(event)
+                if kind is not None and self.waiting and self.waiting[-1].kind == kind:
+                    self.waiting[-1].events.append(event)
                     continue
-                self._close_batch()
-                self._latest = _Batch(kind, [event])
-                self._is_drained.clear()
-                self._batches.put_nowait(self._latest)
+                self.waiting.append(_Batch(kind, [event]))
+                self._has_news.set()
                 if kind is None:
-                    self._close_batch()
+                    self._is_drained.clear()
                     await self._is_drained.wait()
         finally:
             await close_async(events)
 
     def _end(self, task: asyncio.Task[None]) -> None:
-        self._close_batch()
+        self._has_news.set()
         if not task.cancelled():
             # If the run has left meanwhile, asyncio would log an error that concerns nobody.
             task.exception()
-        if not self._is_stopped:
-            self._batches.put_nowait(None)
-
-    def _close_batch(self) -> None:
-        if self._latest is not None:
-            self._latest.is_closed.set()
 
 
 @dataclasses.dataclass
@@ -139,14 +124,15 @@ class _Batch:
 
     kind: object
     events: list[Any]
-    is_closed: asyncio.Event = dataclasses.field(default_factory=asyncio.Event)
+
+    def text(self) -> str:
+        return "".join(it.delta.content_delta for it in self.events)
 
     def event(self) -> Any:
         first = self.events[0]
         if len(self.events) == 1:
             return first
-        text = "".join(it.delta.content_delta for it in self.events)
-        return dataclasses.replace(first, delta=dataclasses.replace(first.delta, content_delta=text))
+        return dataclasses.replace(first, delta=dataclasses.replace(first.delta, content_delta=self.text()))
 
 
 def _pause_s(delivery_s: float) -> float:

@@ -101,16 +101,24 @@ def is_cut(stream: Any) -> bool:
     return bool(stream.finish_reason == ("stop" if is_chat else None))
 
 
-def wrap_provider_events(stream: Any, wrap: Callable[[AsyncIterator[Any]], AsyncIterator[Any]]) -> None:
-    """Pass the events of one response through a function, unless somebody is reading them already."""
-    read = stream._get_event_iterator
+def intercept(
+    stream: Any,
+    *,
+    events: Callable[[AsyncIterator[Any]], AsyncIterator[Any]],
+    response: Callable[[ai.ModelResponse], ai.ModelResponse],
+) -> Callable[[], None]:
+    """Pass a stream's events and its response so far through functions, unless it is being read already.
 
-    def wrapped() -> AsyncIterator[Any]:
-        # The cycle would keep the response in memory.
-        del stream._get_event_iterator
-        return wrap(read())
+    Returns a function that undoes this, because the cycles would keep the response in memory.
+    """
+    read, get = stream._get_event_iterator, stream.get
+    stream._get_event_iterator = lambda: events(read())
+    stream.get = lambda: response(get())
 
-    stream._get_event_iterator = wrapped
+    def restore() -> None:
+        del stream._get_event_iterator, stream.get
+
+    return restore
 
 
 def discount(usage: ai.RequestUsage) -> None:

@@ -22,7 +22,7 @@ from snakepit._tools._durable import current_job, mark_final, shared_key
 from snakepit.errors import SnakepitError
 from snakepit.integrations import _large_values
 from snakepit.integrations._parts import is_too_large
-from snakepit.integrations._pydantic_ai.deltas import MergingModel, Reader
+from snakepit.integrations._pydantic_ai.deltas import MergingModel
 from snakepit.integrations._pydantic_ai.effects import delivered_messages
 from snakepit.integrations._pydantic_ai.history import Checkpoint, unrecorded
 from snakepit.integrations._pydantic_ai.internals import emitted_events
@@ -94,7 +94,6 @@ class Recorder(AbstractCapability[Any]):
         self._sent = list(question)
         self._has_requested = False
         self._response_time: datetime | None = None
-        self._readers: set[Reader] = set()
 
     def get_ordering(self) -> CapabilityOrdering:
         """See replayed requests too."""
@@ -102,12 +101,7 @@ class Recorder(AbstractCapability[Any]):
 
     def get_wrapper_model(self, model: Model) -> Model:
         """Merge tokens. A capability of its own would cost time in every hook."""
-        return MergingModel(model, self._readers)
-
-    async def stop_reading(self) -> None:
-        """Before a stop: let the turn's stream catch up with the text that it will save."""
-        for reader in list(self._readers):
-            await reader.stop()
+        return MergingModel(model)
 
     def messages(self, live: list[ai.ModelMessage], run_id: str | None) -> list[Message]:
         """The turn's messages so far. `live` is the run's own list."""

@@ -1,12 +1,16 @@
 """However often a LangGraph turn is retried, each call of a step runs once, and has its own key."""
 
 import asyncio
+import contextlib
 import itertools
 import random
+import uuid
 
 import pytest
+from langchain_core.messages import AIMessage
 from langgraph.func import task
 from langgraph.graph import START, MessagesState, StateGraph
+from langgraph.prebuilt import ToolNode
 from langgraph.types import interrupt
 
 from snakepit import current_job, step
@@ -49,25 +53,25 @@ class Plan:
         return act
 
     def node(self, depth):
-        kind = self.random.choice(
-            ["plain", "tasks", *(["subgraph", "call", "uncheckpointed"] if depth else [])]
-        )
+        nesting = ["subgraph", "call", "uncheckpointed", "in step"] if depth else []
+        kind = self.random.choice(["plain", "tasks", *nesting])
         if kind == "subgraph":
             return self.builder(depth - 1).compile()
         before, after = self.action(), self.action()
         tasks = [task(name="work")(self.action()) for _ in range(2 if kind == "tasks" else 0)]
-        inner = None
-        if kind == "call":
-            inner = self.builder(depth - 1).compile()
-        elif kind == "uncheckpointed":
-            inner = self.builder(depth - 1).compile(checkpointer=False)
+        name = next(self.names)
+        if kind in nesting:
+            inner = self.builder(depth - 1).compile(checkpointer=False if kind == "uncheckpointed" else None)
+
+        def call_inner() -> None:
+            inner.invoke({"messages": []}, durability="async")
 
         def run(_state):
             before()
             for future in [start() for start in tasks]:
                 future.result()
-            if inner is not None:
-                inner.invoke({"messages": []}, durability="async")
+            if kind in nesting:
+                (step(call_inner, name=name) if kind == "in step" else call_inner)()
             after()
 
         return run
@@ -117,6 +121,56 @@ def test_a_step_that_fails_keeps_its_key_after_an_equal_one_in_another_node(tool
         client.run_jobs(advance_s=10)
         job.result()
     assert (len(keys), len(set(keys)), keys[1]) == (3, 2, keys[2])
+
+
+@pytest.mark.filterwarnings("ignore:the step .* after one of its calls had failed")
+@pytest.mark.parametrize("case", ["error handler", "agent with its own thread", "caught failure"])
+def test_a_retry_tells_finished_tasks_from_others(case):
+    paid, errors = [], [ConnectionError]
+
+    @step
+    def pay(to: str = "ann") -> None:
+        paid.append(current_job().idempotency_key)
+        if to == "nobody":
+            raise LookupError
+
+    def decline(_state):
+        pay()
+        raise LookupError
+
+    def catch(_state):
+        with contextlib.suppress(LookupError):
+            pay("nobody")
+
+    def fail_and_pay(state):
+        if case == "error handler":
+            pay()
+        if errors:
+            raise errors.pop()
+        if case != "error handler":
+            pay()
+
+    helper = StateGraph(MessagesState).add_node("pay", lambda _: pay()).add_edge(START, "pay").compile()
+
+    def delegate() -> None:
+        """Ask the helper."""
+        helper.invoke({"messages": []}, {"configurable": {"thread_id": uuid.uuid4().hex}})
+
+    def request(_state):
+        return {"messages": [AIMessage("", tool_calls=[{"id": "1", "name": "delegate", "args": {}}])]}
+
+    builder = StateGraph(MessagesState).add_edge(START, "first")
+    if case == "error handler":
+        builder.add_node("first", decline, error_handler=fail_and_pay)
+    elif case == "caught failure":
+        builder.add_sequence([("first", catch), fail_and_pay])
+    else:
+        builder.add_sequence([("first", request), ToolNode([delegate]), fail_and_pay])
+    with serving(builder.compile(SnakepitSaver()), retries=1) as (client, session):
+        job = session.submit("invoke", content="Go")
+        client.run_jobs(advance_s=10)
+        job.result()
+    assert len(paid) == len(set(paid)) == 2
 
 
 def test_parallel_async_nodes_keep_their_steps_apart():

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -104,6 +106,19 @@ def test_a_retry_continues_the_turn(chat: Chat, point: str) -> None:
     assert [chat.count(point), chat.count("quick"), chat.count("slow")] == [2, 1, 1]
     assert chat.count("handoff") == (chat.kind == "handoff")
     assert chat.count("hook") == (0 if chat.kind in turn_tools.GRAPHS else 4)
+
+
+@pytest.mark.parametrize("kind", ["graph"])
+def test_a_sealed_turn_keeps_the_steps_of_its_nodes_apart_after_a_crash(chat: Chat) -> None:
+    chat.seal()
+    (chat.folder / "hold-balance").touch()
+    job = chat.session.submit("pay_twice", outside=chat.outside.path)
+    wait_until(lambda: chat.count("balance"))
+    os.kill(chat.outside.visits("balance")[0].pid, signal.SIGKILL)
+    wait_until(lambda: chat.count("balance") == 2)
+    chat.release("balance")
+    job.result()
+    assert chat.outside.texts() == ["pay", "balance", "balance", "pay"]
 
 
 @pytest.mark.parametrize("kind", ["graph", "agent", "tool answers"])

@@ -15,7 +15,7 @@ from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode, tools_condition
 from openai.types import responses
 
-from snakepit import AsyncTransaction, RetryLater, durable
+from snakepit import AsyncTransaction, RetryLater, durable, step
 from snakepit.integrations.langgraph import SnakepitSaver, SnakepitStore, astream_turn
 from snakepit.integrations.openai_agents import SnakepitSession, stream_turn
 from tests.frameworks import agent_tools, common  # noqa: F401
@@ -156,6 +156,31 @@ async def chat(session: AsyncTransaction, kind: str, outside: str, text: str) ->
         yield token
     await reach("end")
     session["topic"] = text
+
+
+@step
+async def pay() -> None:
+    await reach("pay")
+
+
+async def deposit(_state: MessagesState) -> None:
+    await pay()
+
+
+async def balance(_state: MessagesState) -> None:
+    await reach("balance")
+    await pay()
+
+
+payments = StateGraph(MessagesState).add_sequence([deposit, balance]).add_edge(START, "deposit")
+
+
+@durable(serial=True, retries=1, retry_delay_s=0)
+async def pay_twice(outside: str) -> None:
+    folder.set(outside)
+    config = {"configurable": {"thread_id": outside}}
+    async for _ in astream_turn(payments.compile(SnakepitSaver()), config, "Go"):
+        pass
 
 
 @durable

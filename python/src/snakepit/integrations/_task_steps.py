@@ -12,7 +12,8 @@ import contextlib
 import hashlib
 import itertools
 import json
-from typing import Any, NamedTuple, cast
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple, cast
 
 from langgraph.checkpoint.base import CheckpointTuple
 from langgraph.checkpoint.serde.types import ERROR, INTERRUPT, RESUME
@@ -24,21 +25,38 @@ from snakepit._running import current, has_safe_defaults
 from snakepit._tools._durable import current_job
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
+from snakepit.integrations._agent_steps import setting
 from snakepit.integrations._graph_thread import Thread
 from snakepit.worker._calls._key_reads import RECORD
-from snakepit.worker._calls._step_runs import StepRun, StepRuns, enclosing_steps
+from snakepit.worker._calls._step_runs import StepRun, StepRuns
+from snakepit.worker._calls._stored_steps import StoredSteps
+
+
+class _Place(NamedTuple):
+    """A task of a turn's graph, or of a subgraph."""
+
+    thread_id: str
+    # It and the enclosing tasks, as in `node:id|node:id`.
+    path: str
+    # For the namespace of each of their graphs: the checkpoint that the task belongs to.
+    checkpoints: dict[str, str]
 
 
 class _Record(NamedTuple):
-    """A step that has returned. The keys are in hex."""
+    """A call of a step that has ended. The keys are in hex."""
 
     name: str
     key: str
     effect_key: str
-    # Its task and the enclosing ones, as in `node:id|node:id`.
+    # Empty unless a step has called it.
+    parent_key: str
+    has_failed: bool
     path: str
-    # For the namespace of each of their graphs: the checkpoint that the task belongs to.
     checkpoints: dict[str, str]
+
+
+# The task of the enclosing tool call. An agent with its own thread hides it from `get_config`.
+_tool_place: Final[ContextVar[_Place | None]] = ContextVar("snakepit_tool_place", default=None)
 
 
 async def follow_turn(thread: Thread, turn: str | None, *, is_resumed: bool) -> None:
@@ -48,51 +66,77 @@ async def follow_turn(thread: Thread, turn: str | None, *, is_resumed: bool) -> 
     if current_job(None) is None or call.entry.is_workflow or not has_safe_defaults():
         return
     runs: StepRuns = call.steps
-    records = _Records(runs, str(thread.config["configurable"]["thread_id"]), turn)
-    if is_resumed and runs.stored.has_earlier_steps:
-        if thread.is_async:
-            found = await call.callbacks.async_session(call)._sender.run(records.load())
-        else:
-            found = call.callbacks.session(call)._sender.run(records.load())
-        latest: dict[str, CheckpointTuple | None] = {}
-        for record in found:
-            if await _has_finished(thread, record, latest):
-                runs.skip(record.name, bytes.fromhex(record.key), bytes.fromhex(record.effect_key))
-    runs.recorders[records.thread_id] = records.add
+    records = runs.task_records = runs.task_records or _Records()
+    assert isinstance(records, _Records)  # noqa: S101
+    thread_id = str(thread.config["configurable"]["thread_id"])
+    records.turns[thread_id] = log = _Log(runs.stored, [thread_id, turn])
+    if not is_resumed or not runs.stored.has_earlier_steps:
+        return
+    if thread.is_async:
+        await call.callbacks.async_session(call)._sender.run(log.load())
+    else:
+        call.callbacks.session(call)._sender.run(log.load())
+    latest: dict[str, CheckpointTuple | None] = {}
+    for record in list(log.earlier.values()):
+        if await _has_finished(thread, record, latest):
+            key, effect_key, parent_key = map(
+                bytes.fromhex, (record.key, record.effect_key, record.parent_key)
+            )
+            runs.skip(record.name, key, effect_key, parent_key, has_failed=record.has_failed)
+
+
+def inside_tool() -> contextlib.AbstractContextManager[None]:
+    """The scope of a tool call. Its task stands for those of any other thread."""
+    records = cast("Any", current.get()).steps.task_records
+    return setting(_tool_place, records and records.locate())
 
 
 class _Records:
-    """The records of one turn. They are stored steps, numbered without gaps."""
+    """The `TaskRecords` of an attempt."""
 
-    def __init__(self, runs: StepRuns, thread_id: str, turn: str | None) -> None:
-        self.thread_id = thread_id
-        self._stored, self._turn = runs.stored, turn
-        self._enclosing_step = next(enclosing_steps(), None)
-        self._known: dict[str, _Record] = {}
-        # All lower numbers are taken.
-        self._count = 0
+    def __init__(self) -> None:
+        # By thread id.
+        self.turns: dict[str, _Log] = {}
 
-    def load(self) -> Steps[list[_Record]]:
-        """The latest record of each step."""
-        while (found := (yield from self._stored.get(self._key(self._count)))) is not None:
-            record = _Record(*_encoding.decode(found.value, None))
-            self._known[record.key] = record
-            self._count += 1
-        return list(self._known.values())
-
-    def add(self, run: StepRun) -> Steps[None]:
-        """Record a step before it returns. A nested step needs no record, because its key names its parent."""
+    def locate(self) -> _Place | None:
         try:
             config = get_config().get("configurable", {})
         except RuntimeError:
+            return None
+        if (thread_id := str(config.get("thread_id"))) in self.turns and config.get("__pregel_checkpointer"):
+            # An error handler lists its graph's checkpoint once more, under the path of the failed task.
+            outermost = {it: namespace for namespace, it in reversed(config["checkpoint_map"].items())}
+            checkpoints = {namespace: it for it, namespace in outermost.items()}
+            return _Place(thread_id, config["checkpoint_ns"], checkpoints)
+        return _tool_place.get()
+
+    def add(self, run: StepRun, *, has_failed: bool) -> Steps[None]:
+        place = cast("_Place", run.task)
+        keys = run.key.hex(), run.effect_key.hex(), "" if run.parent is None else run.parent.key.hex()
+        record = _Record(run.name, *keys, has_failed, place.path, place.checkpoints)
+        return self.turns[place.thread_id].append(record)
+
+
+class _Log:
+    """The records of one turn. They are stored steps, numbered without gaps."""
+
+    def __init__(self, stored: StoredSteps, turn: object) -> None:
+        self._stored, self._turn = stored, turn
+        # The latest record that earlier attempts have for each key.
+        self.earlier: dict[str, _Record] = {}
+        # All lower numbers are taken.
+        self._count = 0
+
+    def load(self) -> Steps[None]:
+        while (found := (yield from self._stored.get(self._key(self._count)))) is not None:
+            record = _Record(*_encoding.decode(found.value, None))
+            self.earlier[record.key] = record
+            self._count += 1
+
+    def append(self, record: _Record) -> Steps[None]:
+        if record == self.earlier.get(record.key):
             return
-        is_in_turn = str(config.get("thread_id")) == self.thread_id and config.get("__pregel_checkpointer")
-        if not is_in_turn or run.parent is not self._enclosing_step:
-            return
-        place = config["checkpoint_ns"], config["checkpoint_map"]
-        record = _Record(run.name, run.key.hex(), run.effect_key.hex(), *place)
-        if record == self._known.get(record.key):
-            return
+        self.earlier.pop(record.key, None)
         result = StepResult(value=_encoding.encode(list(record))[0])
         # A job without room fails at its next step, which reports the limit.
         with contextlib.suppress(Invalid):
@@ -104,19 +148,21 @@ class _Records:
                     return
 
     def _key(self, number: int) -> bytes:
-        return hashlib.sha256(json.dumps([RECORD, self.thread_id, self._turn, number]).encode()).digest()
+        return hashlib.sha256(json.dumps([RECORD, self._turn, number]).encode()).digest()
 
 
 async def _has_finished(thread: Thread, record: _Record, latest: dict[str, CheckpointTuple | None]) -> bool:
     """Whether the thread has saved the step's task, or one around it. `latest` is a cache, by namespace."""
-    for namespace, checkpoint_id in sorted(record.checkpoints.items()):
+    for namespace, inner in itertools.pairwise([*sorted(record.checkpoints), record.path]):
         if namespace not in latest:
             latest[namespace] = await thread.latest_checkpoint(namespace)
         if (saved := latest[namespace]) is None:
             return False
-        if saved.checkpoint["id"] != checkpoint_id:
-            return saved.checkpoint["id"] > checkpoint_id
+        if saved.checkpoint["id"] != record.checkpoints[namespace]:
+            return saved.checkpoint["id"] > record.checkpoints[namespace]
+        # The path of an error handler also has the failed task, and that of a subgraph may end with a number.
+        own_task = inner.rpartition(":")[2].partition("|")[0]
         for task, channel, _ in saved.pending_writes or ():
-            if f":{task}" in record.path and channel not in (ERROR, INTERRUPT, RESUME):
+            if task == own_task and channel not in (ERROR, INTERRUPT, RESUME):
                 return True
     return False

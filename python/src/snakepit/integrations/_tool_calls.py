@@ -26,6 +26,7 @@ from snakepit._tools._durable import current_job
 from snakepit.errors import Refused
 from snakepit.integrations._call_keys import Ended, Requested, own_key
 from snakepit.integrations._graph_thread import messages_of, question_indexes
+from snakepit.integrations._task_steps import inside_tool
 
 # `wrap_tool_call` is public, but a task's identity is its position, and that hook runs in no fixed order.
 _PRIVATE: Final = ("_parse_input", "_combine_tool_outputs", "_func", "_afunc", "_run_one", "_arun_one")
@@ -66,9 +67,13 @@ def _give_keys(node: Any) -> None:
     node._run_one, node._arun_one = run_one, run_one_async
 
 
-def _scope_of(call: Any, runtime: Any) -> contextlib.AbstractContextManager[None]:
-    is_turn = current_job(None) is not None and cast("Any", current.get()).steps.is_graph_turn
-    return own_key(call["id"], _calls_in(runtime)) if is_turn else contextlib.nullcontext()
+@contextlib.contextmanager
+def _scope_of(call: Any, runtime: Any) -> Iterator[None]:
+    if current_job(None) is None or not cast("Any", current.get()).steps.is_graph_turn:
+        yield
+        return
+    with own_key(call["id"], _calls_in(runtime)), inside_tool():
+        yield
 
 
 def _calls_in(runtime: Any) -> Iterator[Requested | Ended]:

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple, Protocol
 
 from snakepit._client._draft import Operation
 from snakepit._client._scope import Steps
@@ -82,6 +82,20 @@ class StepRun:
     former_keys: list[bytes] = field(default_factory=list)
     # The keys of the steps that it has called, at any depth.
     nested_keys: list[bytes] = field(default_factory=list)
+    # What `TaskRecords.locate` has returned for its caller.
+    task: object = None
+
+
+class TaskRecords(Protocol):
+    """For a framework that skips its finished tasks in a retry, along with their calls of steps."""
+
+    def locate(self) -> object:
+        """The caller's task, or None."""
+        ...
+
+    def add(self, run: StepRun, *, has_failed: bool) -> Steps[None]:
+        """Record a call that has ended, before its task learns of that."""
+        ...
 
 
 _innermost: Final[ContextVar[StepRun | None]] = ContextVar("snakepit_step", default=None)
@@ -152,8 +166,9 @@ class StepRuns:
         self.is_chat_turn = False
         # Set once a LangGraph turn has begun. Without one, a retry doesn't resume a graph.
         self.is_graph_turn = False
-        # For each thread with such a turn: what to store before a step returns.
-        self.recorders: dict[str, Callable[[StepRun], Steps[None]]] = {}
+        self.task_records: TaskRecords | None = None
+        # By the key of a step that has yet to begin: its calls that this attempt won't repeat.
+        self._skipped_calls: dict[bytes, Calls] = {}
         # For the finished tool calls of an Agents SDK turn: the name, key and effect key of their steps.
         self.agent_steps: dict[bytes, list[list[str]]] = {}
         # When the job last yielded an item or finished a tool.
@@ -196,17 +211,31 @@ class StepRuns:
             self._origins[run.key] = origin
             run.effect_key = _numbered(effect_key, run.number)
             run.siblings.add(run.effect_key)
+            run.children = self._skipped_calls.pop(run.key, run.children)
+        if each_call and self.task_records is not None:
+            run.task = self.task_records.locate()
         for outer in enclosing_steps():
             outer.nested_keys.append(run.key)
         for caller in callers:
             caller.steps.append(run)
         return run
 
-    def skip(self, name: str, key: bytes, effect_key: bytes) -> None:
-        """Count a finished call that this attempt won't repeat."""
-        self.claim(key)
-        self.calls.add(effect_key)
-        self.trail.finished.setdefault(key, (name, True))
+    def skip(
+        self, name: str, key: bytes, effect_key: bytes, parent_key: bytes = b"", *, has_failed: bool = False
+    ) -> None:
+        """Count a call that this attempt won't repeat. By default, its parent is the calling step."""
+        is_elsewhere = parent_key and all(run.key != parent_key for run in enclosing_steps())
+        calls = self._skipped_calls.setdefault(parent_key, Calls()) if is_elsewhere else self.calls
+        calls.add(effect_key, has_failed=has_failed)
+        if not has_failed:
+            self.claim(key)
+            self.trail.finished.setdefault(key, (name, True))
+
+    def record_end(self, run: StepRun, *, has_failed: bool) -> Steps[None] | None:
+        """The requests for `task_records`, if any. A call in its parent's task runs again only with that."""
+        if self.task_records is None or run.task in (None, run.parent and run.parent.task):
+            return None
+        return self.task_records.add(run, has_failed=has_failed)
 
     def begin_retry(self, run: StepRun) -> None:
         """Prepare another try of a step. Like a later attempt, it replays the nested steps that finished."""

@@ -26,7 +26,7 @@ from snakepit._tools._until_stopped import close, close_async
 from snakepit._values._copying import SCALARS
 from snakepit._values._durations import to_count, to_ms
 from snakepit._values._known_secrets import is_secret
-from snakepit.errors import Exhausted, Invalid, Refused
+from snakepit.errors import Exhausted, Invalid, Refused, SnakepitError
 from snakepit.worker._calls import _nested_calls, _step_sources
 from snakepit.worker._calls._step_runs import Calls, Origin, StepRuns, nested_key
 from snakepit.worker._calls._step_writes import StoredWrites
@@ -337,6 +337,8 @@ class _Call:
                 return call_on_thread(call, self._timeout_s, self._timeout_error())
             except Exception as error:
                 if self._retries is None or not self._retries.pause(error):
+                    with contextlib.suppress(SnakepitError):
+                        self._send(self._runs.record_end(self._run, has_failed=True))
                     raise
             self._send(self._begin_next_try())
 
@@ -346,6 +348,8 @@ class _Call:
                 return await self._try_async()
             except Exception as error:
                 if self._retries is None or not await self._retries.pause_async(error):
+                    with contextlib.suppress(SnakepitError):
+                        await self._send_async(self._runs.record_end(self._run, has_failed=True))
                     raise
             await self._send_async(self._begin_next_try())
 
@@ -538,8 +542,7 @@ class _Call:
 
     def _note_finished(self, *, is_replayed: bool) -> Steps[None]:
         self._runs.trail.finished.setdefault(self._run.key, (self._step.name, is_replayed))
-        for record in [*self._runs.recorders.values()] if self._each_call else ():
-            yield from record(self._run)
+        yield from self._runs.record_end(self._run, has_failed=False) or ()
 
     def _warn(self, problem: str) -> None:
         hint = "move side effects that must not be repeated into a step of their own"

@@ -34,7 +34,9 @@ class MergingModel(WrapperModel):
         """Read the provider's events with a `Reader`."""
         async with self.wrapped.request_stream(*positional, **named) as stream:
             reader = Reader()
-            restore = internals.intercept(stream, events=reader.merge, response=reader.without_waiting_text)
+            restore = internals.intercept(
+                stream, events=reader.merge, response=reader.without_waiting_text, before_cancel=reader.stop
+            )
             try:
                 yield stream
             finally:
@@ -56,6 +58,7 @@ class Reader:
         self._has_news = asyncio.Event()
         self._is_drained = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+        self._is_stopped = False
 
     async def merge(self, events: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """The same events, with the same text, and then the same exception."""
@@ -78,7 +81,8 @@ class Reader:
             yield batch.event()
             if batch.kind is not None:
                 due = loop.time() + _pause_s(loop.time() - began)
-        await task
+        if not self._is_stopped:
+            await task
 
     def without_waiting_text(self, response: ai.ModelResponse) -> ai.ModelResponse:
         """The response as far as the run has seen it, so that a stopped turn saves what it has streamed."""
@@ -90,9 +94,15 @@ class Reader:
             last = dataclasses.replace(last, content=last.content.removesuffix(self.waiting[0].text()))
         return dataclasses.replace(response, parts=[*others, last])
 
+    def stop(self) -> None:
+        """Read no further. Closing the provider's response during a read would raise a connection error."""
+        if self._task is not None and not self._is_stopped:
+            self._is_stopped = self._task.cancel()
+
     async def close(self) -> None:
-        """End the reading task, before the provider's response is closed."""
-        if self._task is not None and self._task.cancel():
+        """Stop, and wait for the reading task."""
+        self.stop()
+        if self._task is not None and not self._task.done():
             with anyio.CancelScope(shield=True):
                 await asyncio.wait([self._task])
 

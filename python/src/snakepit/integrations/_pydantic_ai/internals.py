@@ -106,17 +106,24 @@ def intercept(
     *,
     events: Callable[[AsyncIterator[Any]], AsyncIterator[Any]],
     response: Callable[[ai.ModelResponse], ai.ModelResponse],
+    before_cancel: Callable[[], None],
 ) -> Callable[[], None]:
     """Pass a stream's events and its response so far through functions, unless it is being read already.
 
     Returns a function that undoes this, because the cycles would keep the response in memory.
     """
-    read, get = stream._get_event_iterator, stream.get
+    read, get, cancel = stream._get_event_iterator, stream.get, stream.cancel
+
+    async def cancel_both() -> None:
+        before_cancel()
+        await cancel()
+
     stream._get_event_iterator = lambda: events(read())
     stream.get = lambda: response(get())
+    stream.cancel = cancel_both
 
     def restore() -> None:
-        del stream._get_event_iterator, stream.get
+        del stream._get_event_iterator, stream.get, stream.cancel
 
     return restore
 

@@ -173,6 +173,34 @@ def test_a_retry_tells_finished_tasks_from_others(case):
     assert len(paid) == len(set(paid)) == 2
 
 
+def test_a_subgraph_that_was_called_again_after_an_error_keeps_its_steps():
+    paid, errors = [], {"before": [ConnectionError], "after": [ConnectionError]}
+
+    @step
+    def pay() -> None:
+        paid.append("ann")
+
+    def fail_once(point):
+        if errors[point]:
+            raise errors[point].pop()
+
+    nodes = {"a": lambda _: fail_once("before"), "b": lambda _: pay(), "c": lambda _: fail_once("after")}
+    inner = StateGraph(MessagesState).add_sequence(list(nodes.items())).add_edge(START, "a").compile()
+
+    def call(state):
+        try:
+            inner.invoke(state)
+        except ConnectionError:
+            inner.invoke(state)
+
+    graph = StateGraph(MessagesState).add_node(call).add_edge(START, "call").compile(SnakepitSaver())
+    with serving(graph, retries=1) as (client, session):
+        job = session.submit("invoke", content="Go")
+        client.run_jobs(advance_s=10)
+        job.result()
+    assert paid == ["ann"]
+
+
 def test_parallel_async_nodes_keep_their_steps_apart():
     paid, errors = [], [ConnectionError]
     has_paid = {}

@@ -70,15 +70,15 @@ async def follow_turn(thread: Thread, turn: str | None, *, is_resumed: bool) -> 
     assert isinstance(records, _Records)  # noqa: S101
     thread_id = str(thread.config["configurable"]["thread_id"])
     records.turns[thread_id] = log = _Log(runs.stored, [thread_id, turn])
-    if not is_resumed or not runs.stored.has_earlier_steps:
+    if not is_resumed:
         return
     if thread.is_async:
         await call.callbacks.async_session(call)._sender.run(log.load())
     else:
         call.callbacks.session(call)._sender.run(log.load())
-    latest: dict[str, CheckpointTuple | None] = {}
+    progress = _Progress(thread)
     for record in list(log.earlier.values()):
-        if await _has_finished(thread, record, latest):
+        if await progress.has_finished(record):
             key, effect_key, parent_key = map(
                 bytes.fromhex, (record.key, record.effect_key, record.parent_key)
             )
@@ -122,7 +122,7 @@ class _Log:
 
     def __init__(self, stored: StoredSteps, turn: object) -> None:
         self._stored, self._turn = stored, turn
-        # The latest record that earlier attempts have for each key.
+        # The latest record that earlier tries have for each key.
         self.earlier: dict[str, _Record] = {}
         # All lower numbers are taken.
         self._count = 0
@@ -151,18 +151,36 @@ class _Log:
         return hashlib.sha256(json.dumps([RECORD, self._turn, number]).encode()).digest()
 
 
-async def _has_finished(thread: Thread, record: _Record, latest: dict[str, CheckpointTuple | None]) -> bool:
-    """Whether the thread has saved the step's task, or one around it. `latest` is a cache, by namespace."""
-    for namespace, inner in itertools.pairwise([*sorted(record.checkpoints), record.path]):
-        if namespace not in latest:
-            latest[namespace] = await thread.latest_checkpoint(namespace)
-        if (saved := latest[namespace]) is None:
+class _Progress:
+    """What a thread has saved, before its graph resumes."""
+
+    def __init__(self, thread: Thread) -> None:
+        self._thread = thread
+        self._checkpoints: dict[str, CheckpointTuple | None] = {}
+
+    async def has_finished(self, record: _Record) -> bool:
+        """Whether the graph will skip the step's task, or one around it."""
+        for namespace, inner in itertools.pairwise([*sorted(record.checkpoints), record.path]):
+            if (saved := await self._latest(namespace)) is None or await self._follows_failure(namespace):
+                return False
+            if saved.checkpoint["id"] != record.checkpoints[namespace]:
+                return saved.checkpoint["id"] > record.checkpoints[namespace]
+            # The path of an error handler also has the failed task, and a namespace may end with a number.
+            own_task = inner.rpartition(":")[2].partition("|")[0]
+            for task, channel, _ in saved.pending_writes or ():
+                if task == own_task and channel not in (ERROR, INTERRUPT, RESUME):
+                    return True
+        return False
+
+    async def _follows_failure(self, namespace: str) -> bool:
+        """Whether a node has called this subgraph again after an error. A retry resumes the first call."""
+        caller, _, number = namespace.rpartition("|")
+        if not number.isdecimal():
             return False
-        if saved.checkpoint["id"] != record.checkpoints[namespace]:
-            return saved.checkpoint["id"] > record.checkpoints[namespace]
-        # The path of an error handler also has the failed task, and that of a subgraph may end with a number.
-        own_task = inner.rpartition(":")[2].partition("|")[0]
-        for task, channel, _ in saved.pending_writes or ():
-            if task == own_task and channel not in (ERROR, INTERRUPT, RESUME):
-                return True
-    return False
+        previous = await self._latest(caller if number == "1" else f"{caller}|{int(number) - 1}")
+        return any(channel == ERROR for _, channel, _ in (previous and previous.pending_writes) or ())
+
+    async def _latest(self, namespace: str) -> CheckpointTuple | None:
+        if namespace not in self._checkpoints:
+            self._checkpoints[namespace] = await self._thread.latest_checkpoint(namespace)
+        return self._checkpoints[namespace]

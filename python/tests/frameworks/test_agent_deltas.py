@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import dataclasses
-import itertools
 import random
 
 import pydantic_ai as ai
@@ -12,7 +11,7 @@ from pydantic_ai.capabilities import AbstractCapability
 from pydantic_ai.models.function import FunctionModel
 
 from snakepit import AsyncTransaction, current_job, durable, testing
-from snakepit.integrations._pydantic_ai.deltas import Reader
+from snakepit.integrations._pydantic_ai import deltas
 from snakepit.integrations.pydantic_ai import chat_turn
 from tests.frameworks.test_pydantic_ai import question
 from tests.support.waiting import WAIT_S
@@ -61,7 +60,7 @@ def test_the_run_gets_all_that_was_read_in_order(seed, ending):
             closed.append(True)
 
     async def main():
-        reader = Reader()
+        reader = deltas.Reader()
         with pytest.raises(ConnectionError) if ending == "error" else contextlib.nullcontext():
             async for event in reader.merge(provider()):
                 for _ in range(dice.randint(0, 3)):
@@ -76,49 +75,72 @@ def test_the_run_gets_all_that_was_read_in_order(seed, ending):
     assert closed
 
 
-@pytest.mark.parametrize("ending", ["silence", "stop", "token", "guard"])
-def test_the_saved_text_is_the_streamed_one(ending):
-    words = [f"{number} " for number in range(50)]
-    deltas, closed = [], []
+class Turn:
+    """One turn of a chat, whose model can wait until the reader has seen its words."""
+
+    def __init__(self):
+        self.deltas, self.token = [], ai.CancellationToken()
+
+    async def until_shown(self, text):
+        async with asyncio.timeout(WAIT_S):
+            while "".join(self.deltas) != text:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+
+    def saved_text(self, respond, *capabilities):
+        @durable(serial=True)
+        async def chat(session: AsyncTransaction, request: dict) -> None:
+            agent = ai.Agent(FunctionModel(stream_function=respond), capabilities=capabilities)
+            async for chunk in chat_turn(agent, session, request, cancellation_token=self.token):
+                if chunk["type"] == "text-delta":
+                    self.deltas.append(chunk["delta"])
+
+        with testing.connect([chat]) as self.client:
+            session = self.client.create_session("chat")
+            session.submit("chat", request=question("1", "Count")).result()
+            return session["chat"][-1]["parts"][0]["content"]
+
+
+def test_merged_text_arrives_although_the_model_falls_silent():
+    turn, words = Turn(), [f"{number} " for number in range(200)]
+
+    async def respond(*_):
+        for word in words:
+            yield word
+        await turn.until_shown("".join(words))
+
+    assert turn.saved_text(respond) == "".join(words)
+    assert turn.deltas[0] == words[0]
+    assert len(turn.deltas) < len(words)
+
+
+@pytest.mark.parametrize("ending", ["stop", "token", "guard"])
+def test_a_cut_answer_lacks_the_text_that_was_only_read(ending, monkeypatch):
+    monkeypatch.setattr(deltas, "_pause_s", lambda _: WAIT_S)
+    turn, has_read, closed = Turn(), asyncio.Event(), []
 
     class Guard(AbstractCapability):
         async def wrap_run_event_stream(self, _ctx, *, stream):
             async for event in stream:
                 yield event
-                if "".join(deltas).startswith("".join(words)):
+                if ending == "guard" and isinstance(event, ai.PartDeltaEvent):
+                    await has_read.wait()
                     return
 
-    @durable(serial=True)
-    async def chat(session: AsyncTransaction, request: dict) -> None:
-        has_all, token = asyncio.Event(), ai.CancellationToken()
+    async def respond(*_):
+        try:
+            yield "One "
+            yield "two "
+            await turn.until_shown("One two ")
+            yield "three "
+            yield "four "
+            has_read.set()
+            if ending == "stop":
+                turn.client.job(current_job().id).stop()
+            elif ending == "token":
+                turn.token.cancel()
+            await asyncio.Event().wait()
+        finally:
+            closed.append(True)
 
-        async def respond(*_):
-            try:
-                for word in words:
-                    yield word
-                await asyncio.wait_for(has_all.wait(), WAIT_S)
-                if ending == "silence":
-                    return
-                # These wait for the end of a pause.
-                for word in words:
-                    yield word
-                {"stop": client.job(current_job().id).stop, "token": token.cancel}.get(ending, bool)()
-                for word in itertools.cycle(words):
-                    yield word
-            finally:
-                closed.append(True)
-
-        agent = ai.Agent(FunctionModel(stream_function=respond), capabilities=[Guard()] * (ending == "guard"))
-        async for chunk in chat_turn(agent, session, request, cancellation_token=token):
-            if chunk["type"] == "text-delta":
-                deltas.append(chunk["delta"])
-            if "".join(deltas) == "".join(words):
-                has_all.set()
-
-    with testing.connect([chat]) as client:
-        session = client.create_session("chat")
-        session.submit("chat", request=question("1", "Count")).result()
-        saved = session["chat"][-1]["parts"][0]["content"]
-    assert (saved, deltas[0], closed) == ("".join(deltas), words[0], [True])
-    assert saved.startswith("".join(words))
-    assert len(deltas) < len(words)
+    assert turn.saved_text(respond, Guard()) == "".join(turn.deltas) == "One two "
+    assert closed

@@ -77,11 +77,10 @@ class _Call:
     def __init__(self, call_id: str, turn: Iterable[Requested | Ended]) -> None:
         self.job = cast("Any", current.get())
         self._outer_key = current_job().idempotency_key
-        identities, finished = _identify(turn)
+        identities, self._finished = _identify(turn)
         # A graph may keep its messages elsewhere.
         identity = identities.get(call_id, call_id)
         self._record_key = self._digest(identity, call_id)
-        self._finished = [self._digest(*it) for it in finished]
         with setting(agent_calls, ()):
             enclosing = self.job.step_idempotency_key()
         self._state = AgentCall(enclosing, self._digest(identity).hex()[:32], [])
@@ -94,7 +93,7 @@ class _Call:
         # Steps inside a workflow's step aren't stored.
         if self.job.entry.is_workflow:
             return
-        for key in self._finished:
+        for key in itertools.starmap(self._digest, self._finished):
             if key not in runs.agent_steps and runs.stored.has_earlier_steps:
                 found = yield from runs.stored.get(key)
                 runs.agent_steps[key] = [] if found is None else _encoding.decode(found.value, None)
